@@ -16,8 +16,9 @@ use serde_json::{Value, json};
 use super::{
     Client, Error, IDEMPOTENCY_KEY, Operation, Request, Response,
     types::{
-        BackupJob, BackupRequest, ChangePlan, Cluster, ClusterEvents, Coordinators, Diagnosis, RecoveryPlan,
-        RecoveryRequest, SettingsDocument, VerificationReport, Versions, Warning,
+        BackupJob, BackupRequest, BackupSchedule, ChangePlan, Cluster, ClusterEvents, Coordinators,
+        Diagnosis, RecoveryPlan, RecoveryRequest, ScheduleStatus, SettingsDocument, VerificationReport,
+        Versions, Warning,
     },
     url::Path,
 };
@@ -226,6 +227,21 @@ impl Client {
     /// Removes a backup that has ended from the cluster's list. Its files stay.
     pub fn forget_backup(&self, id: &str) -> Operation<'_, BackupJob> {
         self.operation(Method::DELETE, backups().segment(id).query(&[("forget", Some("true".into()))]))
+    }
+
+    /// Returns the schedule of backups, and the last good backup.
+    pub async fn backup_schedule(&self) -> Result<ScheduleStatus, Error> {
+        self.json(Method::GET, backups().segment("schedule")).await
+    }
+
+    /// Sets the schedule of backups. Its first backup begins at once.
+    pub fn set_backup_schedule(&self, schedule: &BackupSchedule) -> Operation<'_, ScheduleStatus> {
+        self.operation(Method::PUT, backups().segment("schedule")).with_body(&json!(schedule))
+    }
+
+    /// Ends the schedule of backups. Its backups stay.
+    pub fn end_backup_schedule(&self) -> Operation<'_, ScheduleStatus> {
+        self.operation(Method::DELETE, backups().segment("schedule"))
     }
 
     /// Plans or runs a recovery from a lost majority.

@@ -3,7 +3,7 @@
 pub(super) use quoring_api::time::rfc3339;
 pub use quoring_api::{
     bodies::{
-        backups::{BackupRequest, Job as BackupJob},
+        backups::{BackupRequest, BackupSchedule, Job as BackupJob, ScheduleStatus},
         diagnosis::{Diagnosis, Finding, Severity},
         events::{Event as ClusterEvent, Events as ClusterEvents},
         plans::ChangePlan,

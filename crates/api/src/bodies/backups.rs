@@ -27,7 +27,7 @@ pub struct BackupRequest {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Backup")]
 pub struct Job {
-    /// Its random id.
+    /// Its random id. The id of a scheduled backup begins with `scheduled-`.
     pub id: String,
     /// Whether it has ended, and how.
     pub state: JobState,
@@ -62,6 +62,14 @@ pub struct Job {
 }
 
 impl Job {
+    /// The beginning of the id of a scheduled backup.
+    pub const SCHEDULED_PREFIX: &'static str = "scheduled-";
+
+    /// Returns whether the schedule has started the job.
+    pub fn is_scheduled(&self) -> bool {
+        self.id.starts_with(Self::SCHEDULED_PREFIX)
+    }
+
     /// Ends the job with an error.
     pub fn fail(&mut self, why: impl ToString) {
         (self.state, self.error) = (JobState::Failed, Some(why.to_string()));
@@ -109,4 +117,58 @@ pub struct Progress {
 pub struct Backups {
     /// The recorded jobs, the oldest first.
     pub backups: Vec<Job>,
+}
+
+/// The body of `PUT /backups/schedule`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(inline)]
+#[non_exhaustive]
+pub struct BackupSchedule {
+    /// The destination, in which each backup gets a folder.
+    #[schemars(with = "Place")]
+    pub to: String,
+    /// The time from the start of one backup to the start of the next, such as `1h`.
+    pub every: String,
+    /// How far back the kept backups reach, such as `14d`.
+    pub keep: String,
+    /// The path of the key to encrypt with, on every coordinator.
+    pub key_file: Option<String>,
+    /// A limit on the rate of reading. Without one, a backup limits its use of the processors.
+    pub bytes_per_second: Option<NonZeroU64>,
+}
+
+impl BackupSchedule {
+    /// Returns a schedule that takes a backup every hour, and keeps 14 days.
+    pub fn new(to: impl Into<String>) -> Self {
+        Self { to: to.into(), every: "1h".into(), keep: "14d".into(), key_file: None, bytes_per_second: None }
+    }
+}
+
+/// The response of `/backups/schedule`. Times are RFC 3339.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ScheduleStatus {
+    /// The schedule, if the cluster has one.
+    pub schedule: Option<BackupSchedule>,
+    /// Whether the schedule waits to be set again, because the cluster was restored from a backup.
+    pub paused: bool,
+    /// Whether a scheduled backup should have succeeded by now.
+    pub overdue: bool,
+    /// When the schedule was last set.
+    pub since: Option<String>,
+    /// When the next scheduled backup is due, unless one is running.
+    pub next: Option<String>,
+    /// The scheduled backup that is being written or read back.
+    pub running: Option<Job>,
+    /// The newest backup that is done, scheduled or manual.
+    pub last_good: Option<Job>,
+    /// The time since the moment of that backup.
+    pub last_good_age_seconds: Option<u64>,
+    /// A failed backup, scheduled or manual, that no later backup has made up for.
+    pub failed: Option<Job>,
+    /// Why old backups could not be removed.
+    pub prune_error: Option<String>,
+    /// After a `PUT`: the coordinators that did not answer, and so have not tried the destination.
+    pub unchecked: Vec<String>,
 }

@@ -37,6 +37,7 @@ use crate::{
     auth::TokenId,
     config::{Settings, WithOptions},
     coordinator::{
+        backups::Job,
         command::{self, Command},
         state::{self, Changed},
     },
@@ -116,6 +117,14 @@ pub enum AddedCommand {
     ForgetBackup(String),
     /// Replaces the settings with this revision, also the partitioner, unless the restore has begun.
     AdoptSettings(u64, Box<Settings>),
+    /// Records a job of the schedule, unless its plan is outdated.
+    BeginScheduledBackup {
+        job: Box<Job>,
+        /// The id of the newest scheduled job when this one was planned.
+        after: Option<String>,
+        /// When the schedule was set.
+        since: Timestamp,
+    },
 }
 
 impl AddedProposal {
@@ -176,6 +185,7 @@ impl AddedCommand {
         match self {
             Self::ForgetBackup(_) => ClusterVersion::REVISED_RULES,
             Self::AdoptSettings(..) => ClusterVersion::SERVED_TIME,
+            Self::BeginScheduledBackup { .. } => ClusterVersion::OPTIONS,
         }
     }
 }
@@ -247,6 +257,9 @@ pub fn apply_logged(
     match command {
         Extended::Released(command) => state.execute(command, options, at),
         Extended::Added(AddedCommand::ForgetBackup(id)) => state.forget_backup(id),
+        Extended::Added(AddedCommand::BeginScheduledBackup { job, after, since }) => {
+            state.begin_scheduled_backup(job, after.as_deref(), *since, at)
+        }
         Extended::Added(AddedCommand::AdoptSettings(revision, settings)) => {
             state.adopt_settings(*revision, settings, options)
         }
@@ -295,7 +308,11 @@ pub fn read(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{fixed_bytes::check_variants, ring::map::sample};
+    use crate::{
+        coordinator::backups::sample::{JOB, job},
+        fixed_bytes::check_variants,
+        ring::map::sample,
+    };
 
     #[test]
     fn additions_have_fixed_bytes() {
@@ -318,6 +335,14 @@ mod tests {
             (
                 AddedCommand::AdoptSettings(3, sample::settings().into()),
                 &format!("01 | 03 | {}", sample::SETTINGS),
+            ),
+            (
+                AddedCommand::BeginScheduledBackup {
+                    job: job().into(),
+                    after: Some("a".into()),
+                    since: Timestamp(3),
+                },
+                &format!("02 | {JOB} | 01 01 'a' | 03"),
             ),
         ]);
     }

@@ -2,6 +2,8 @@
 
 use quoring_api::{format::ClusterVersion, partitioner::AnyPartitioner};
 
+use super::Schedule;
+
 /// Declares the struct together with its blank value, which the table then fills with the defaults.
 macro_rules! cluster_settings {
     ($($(#[$doc:meta])* pub $field:ident: $type:ty,)*) => {
@@ -61,4 +63,6 @@ cluster_settings! {
     pub consul_datacenters: Vec<String>,
     /// How long a node accepts tokens after the coordinators last confirmed its map, in milliseconds.
     pub token_cache_ttl_ms: u64,
+    /// The schedule of backups, which is no row of the table.
+    pub backup_schedule: Option<Schedule>,
 }

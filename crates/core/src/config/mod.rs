@@ -18,6 +18,7 @@ mod patch;
 mod released;
 mod resolve;
 mod restored;
+mod schedule;
 mod stored;
 pub mod table;
 #[cfg(test)]
@@ -39,6 +40,7 @@ pub use self::{
     node::{BootstrapPeers, CoordinatorRole, DnsPeers, InvalidArgs, Node, NodeArgs, ServeStart, WorkerRole},
     options::{ClusterOptions, WithOptions},
     patch::InvalidSetting,
+    schedule::{BackupPolicy, InvalidSchedule, Schedule},
     tls::{ClientAuth, Secret, Tls, TlsMode},
     web::{Authority, Origin},
 };

@@ -10,7 +10,7 @@
 
 use std::{collections::BTreeMap, fmt, marker::PhantomData};
 
-use quoring_api::format::ClusterVersion;
+use quoring_api::format::{ClusterVersion, decode_plain, encode_plain};
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{Error as _, SeqAccess, Visitor},
@@ -18,14 +18,15 @@ use serde::{
 
 use super::{
     ClusterSettings, ExtendedConfig,
+    schedule::{SCHEDULE_OPTION, Schedule},
     table::{self, AnyPlace, SETTINGS, Setting},
 };
 
 /// The byte that announces options after a value.
 const OPTIONS_FOLLOW: u8 = 1;
 
-/// Encoded settings by their names, at most one for each row of the table. In a map, a missing name means the
-/// default. In a change of the settings, it means no change.
+/// Encoded settings by their names: rows of the table, and the schedule of backups. In a map, a missing name
+/// means the default. In a change of the settings, it means no change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterOptions(BTreeMap<String, Vec<u8>>);
 
@@ -33,9 +34,18 @@ impl ClusterOptions {
     /// Returns the cluster version that has all of these options; `None` if this binary cannot read one.
     pub fn since(&self) -> Option<ClusterVersion> {
         self.0.iter().try_fold(ClusterVersion::FIRST, |needed, (name, bytes)| {
+            if name == SCHEDULE_OPTION {
+                return decode_plain::<Option<Schedule>>(bytes)
+                    .ok()
+                    .map(|_| needed.max(ClusterVersion::OPTIONS));
+            }
             let place = place_of(Setting::named(name)?)?;
             place.decode(&mut table::defaults(), bytes).then(|| needed.max(place.rules().since))
         })
+    }
+
+    pub(crate) fn backup_schedule(&self) -> Option<Schedule> {
+        decode_plain::<Option<Schedule>>(self.0.get(SCHEDULE_OPTION)?).ok()?
     }
 
     /// Takes over the options of a change, and returns whether any was different.
@@ -47,6 +57,7 @@ impl ClusterOptions {
 
     /// Sets the fields of the options that this binary can read.
     pub(super) fn decode_into(&self, config: &mut ExtendedConfig) {
+        config.cluster.backup_schedule = self.backup_schedule();
         for (name, bytes) in &self.0 {
             if let Some(place) = Setting::named(name).and_then(place_of) {
                 place.decode(config, bytes);
@@ -74,6 +85,9 @@ impl ClusterSettings {
             let bytes = place.encode(&mut own);
             (bytes != place.encode(&mut before)).then(|| (setting.name().to_owned(), bytes))
         }));
+        if self.backup_schedule != before.cluster.backup_schedule {
+            options.insert(SCHEDULE_OPTION.to_owned(), encode_plain(&self.backup_schedule, &[]));
+        }
         ClusterOptions(options)
     }
 }
@@ -158,8 +172,6 @@ impl ClusterOptions {
 
 #[cfg(test)]
 mod tests {
-    use quoring_api::format::{decode_plain, encode_plain};
-
     use super::*;
     use crate::{config::Settings, fixed_bytes::check};
 

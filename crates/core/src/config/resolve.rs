@@ -7,13 +7,15 @@ use std::{
 };
 
 use quoring_api::{
+    bodies::backups::BackupSchedule,
     format::{ClusterVersion, SUPPORTED},
     partitioner::AnyPartitioner,
     units,
 };
 
 use super::{
-    ClientAuth, ClusterSettings, Config, ExtendedConfig, Secret, Settings, Tls, TlsMode, Worker,
+    BackupPolicy, ClientAuth, ClusterSettings, Config, ExtendedConfig, Schedule, Secret, Settings, Tls,
+    TlsMode, Worker,
     file::{self, Error, Field, Written, listed},
     table::{self, Measure, Place, SETTINGS, Scope, Setting, Unit},
 };
@@ -115,6 +117,8 @@ impl Resolver<'_> {
         self.node_settings(raw, &mut config, is_size)?;
         let tls = raw.tls.as_ref().map(|tls| self.tls(tls)).transpose()?;
         self.node_settings(raw, &mut config, |_| true)?;
+        config.cluster.backup_schedule =
+            raw.backup.as_ref().map(|raw| self.schedule(raw, &config.cluster)).transpose()?;
         config.released = Config {
             settings: config.cluster.fixed_part(),
             tls,
@@ -231,6 +235,32 @@ impl Resolver<'_> {
             client_auth: self.choice(raw.client_auth.as_ref(), &ClientAuth::NAMES)?,
             mode: self.choice(raw.mode.as_ref(), &TlsMode::NAMES)?,
         })
+    }
+
+    /// Returns a paused schedule. The bootstrap starts it, unless the cluster awaits a restore.
+    fn schedule(&self, raw: &file::Backup, settings: &ClusterSettings) -> Result<Schedule, Error> {
+        if settings.version < ClusterVersion::OPTIONS {
+            return Err(self.error(raw.line, "backup", settings.needs_version(ClusterVersion::OPTIONS)));
+        }
+        let path = |field, what| self.path(field, what).map(|path| path.display().to_string());
+        let to = raw.texts.get("to").ok_or_else(|| self.error(raw.line, "backup.to", "is missing"))?;
+        let mut written = BackupSchedule::new(&to.value);
+        let text = |name: &str| raw.texts.get(name).map(|field| field.value.clone());
+        written.every = text("every").unwrap_or(written.every);
+        written.keep = text("keep").unwrap_or(written.keep);
+        written.key_file = raw.texts.get("key_file").map(|field| path(field, "file")).transpose()?;
+        if let Some(rate) = raw.texts.get("bytes_per_second") {
+            written.bytes_per_second =
+                self.quantity(rate, Measure::Bytes, &(0..=u64::MAX), false)?.try_into().ok();
+        }
+        let mut policy = BackupPolicy::parse(&written).map_err(|error| {
+            let line = raw.texts.get(error.key).map_or(raw.line, |field| field.line);
+            self.error(line, &format!("backup.{}", error.key), error.why)
+        })?;
+        if !policy.to.contains("://") {
+            policy.to = path(to, "directory")?;
+        }
+        Ok(Schedule::new(policy, None))
     }
 
     fn secret(&self, raw: &Written) -> Result<Option<Secret>, Error> {

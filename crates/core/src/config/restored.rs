@@ -1,14 +1,24 @@
 //! The settings that a restore takes from its backup.
 
-use quoring_api::partitioner::AnyPartitioner;
+use quoring_api::{bodies::backups::BackupSchedule, format::ClusterVersion, partitioner::AnyPartitioner};
 use serde::Deserialize as _;
 
 use super::{
     ClusterSettings, InvalidSetting, SettingsDocument,
+    schedule::{BackupPolicy, SCHEDULE_OPTION, Schedule},
     table::{SETTINGS, Setting},
 };
 
 impl ClusterSettings {
+    /// Returns the settings that a backup records.
+    pub fn for_backup(&self) -> SettingsDocument {
+        let mut document = self.document();
+        if let Some(schedule) = &self.backup_schedule {
+            document.insert(SCHEDULE_OPTION.into(), serde_json::json!(schedule.policy.document()));
+        }
+        document
+    }
+
     /// Returns the settings of a new cluster once it has adopted those of a backup. A setting stays as it is
     /// if the operator has `chosen` it in the file, or has changed it from its default. It also stays if the
     /// cluster version lacks it.
@@ -24,6 +34,14 @@ impl ClusterSettings {
         let mut settings = self.clone();
         if let Some(Ok(partitioner)) = patch.get("partitioner").map(AnyPartitioner::deserialize) {
             settings.partitioner = partitioner;
+        }
+        if self.backup_schedule.is_none()
+            && self.version >= ClusterVersion::OPTIONS
+            && let Some(Ok(written)) = backup.get(SCHEDULE_OPTION).map(BackupSchedule::deserialize)
+        {
+            // It is paused, because this cluster may be only a copy for a test.
+            settings.backup_schedule =
+                BackupPolicy::parse(&written).ok().map(|policy| Schedule::new(policy, None));
         }
         settings.patched(&patch)
     }

@@ -105,7 +105,9 @@ fn accepted_keys(header: &str) -> Vec<String> {
 }
 
 fn all_keys() -> BTreeSet<String> {
-    let others = ["[tls]", "[[coordinator]]", "[[worker]]", "[[node]]"].into_iter().flat_map(accepted_keys);
+    let others = ["[tls]", "[backup]", "[[coordinator]]", "[[worker]]", "[[node]]"]
+        .into_iter()
+        .flat_map(accepted_keys);
     SETTINGS.iter().map(|setting| setting.key.to_owned()).chain(others).collect()
 }
 
@@ -268,7 +270,7 @@ fn each_mistake_is_one_line_that_names_key_and_line() {
         ("[cluster]\nname = \"x\"\nreplicas = 3", unknown_key.as_str()),
         (
             "[workers]\n",
-            "3: workers: unknown key; the sections are [cluster], [tls], [[node]], [[coordinator]] and [[worker]]",
+            "3: workers: unknown key; the sections are [cluster], [tls], [backup], [[node]], [[coordinator]] and [[worker]]",
         ),
         ("[worker]\nport = 8001", "3: worker: must be a section in double brackets: [[worker]]"),
         ("[[cluster]]\n", "3: cluster: must be a section [cluster]"),

@@ -184,6 +184,25 @@ impl State {
         (reply, changed)
     }
 
+    /// Records a job of the schedule that was set at `since`, unless that schedule has been replaced.
+    pub(crate) fn begin_scheduled_backup(
+        &mut self,
+        job: &backups::Job,
+        after: Option<&str>,
+        since: Timestamp,
+        at: Timestamp,
+    ) -> (Reply, Changed) {
+        let mut changed = Changed::default();
+        if self.backup_schedule().and_then(|schedule| schedule.since) != Some(since) {
+            return (Reply::Refused("the schedule has changed meanwhile".into()), changed);
+        }
+        match self.backups.begin_scheduled(job, after, rfc3339(at)) {
+            Ok(touched) => touched.into_iter().for_each(|number| changed.add(Record::Backup(number))),
+            Err(error) => return (Reply::Refused(error.to_string()), changed),
+        }
+        (Reply::Done { epoch: self.map.as_ref().map_or(Epoch(0), |map| map.epoch) }, changed)
+    }
+
     fn change_backup(
         &mut self,
         change: &backups::Change,

@@ -23,7 +23,7 @@ use quoring_api::{
 use super::{backups::Backups, verification::runs::Verification};
 use crate::{
     auth::TokenId,
-    config::{ClusterOptions, WithOptions},
+    config::{ClusterOptions, Schedule, WithOptions},
     ring::map::{ClusterMap, Coordinator, Shard, Worker},
 };
 
@@ -218,6 +218,11 @@ impl State {
     /// Returns the backup jobs.
     pub fn backups(&self) -> &Backups {
         &self.backups
+    }
+
+    /// Returns the schedule of backups.
+    pub fn backup_schedule(&self) -> Option<Schedule> {
+        self.options.backup_schedule()
     }
 
     /// Returns the ids that ping and have not joined.

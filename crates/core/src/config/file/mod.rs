@@ -56,9 +56,18 @@ pub(super) struct Written {
     /// The line of each key, whatever its type.
     pub(super) lines: BTreeMap<&'static str, usize>,
     pub(super) tls: Option<Tls>,
+    pub(super) backup: Option<Backup>,
     pub(super) coordinators: Vec<Node>,
     pub(super) workers: Vec<Node>,
     pub(super) nodes: Vec<Node>,
+}
+
+/// The section `[backup]`.
+#[derive(Debug)]
+pub(super) struct Backup {
+    /// The line of its header.
+    pub(super) line: usize,
+    pub(super) texts: BTreeMap<&'static str, Field<String>>,
 }
 
 /// The section `[tls]`.

@@ -6,7 +6,7 @@ use toml::{
     de::{DeArray, DeTable, DeValue},
 };
 
-use super::{Error, Field, Node, Tls, Written};
+use super::{Backup, Error, Field, Node, Tls, Written};
 use crate::config::table::{SETTINGS, Setting, Unit};
 
 /// Parses a `cluster.toml`. `name` is the file's name, for errors.
@@ -30,11 +30,13 @@ pub(in crate::config) fn read(name: &str, text: &str) -> Result<Written, Error> 
         match entry.name {
             "cluster" => cluster(source, entry.table("[cluster]")?, &mut file)?,
             "tls" => file.tls = Some(tls(source, &entry)?),
+            "backup" => file.backup = Some(backup(source, &entry)?),
             "coordinator" => file.coordinators = nodes(source, "coordinator", &entry)?,
             "worker" => file.workers = nodes(source, "worker", &entry)?,
             "node" => file.nodes = nodes(source, "node", &entry)?,
             _ => {
-                let sections = "the sections are [cluster], [tls], [[node]], [[coordinator]] and [[worker]]";
+                let sections =
+                    "the sections are [cluster], [tls], [backup], [[node]], [[coordinator]] and [[worker]]";
                 return Err(entry.unknown(sections));
             }
         }
@@ -80,6 +82,19 @@ fn tls(source: Source<'_>, section: &Entry<'_>) -> Result<Tls, Error> {
         }
     }
     Ok(tls)
+}
+
+fn backup(source: Source<'_>, section: &Entry<'_>) -> Result<Backup, Error> {
+    let keys = ["backup.to", "backup.every", "backup.keep", "backup.key_file", "backup.bytes_per_second"];
+    let names = keys.map(|key| key.trim_start_matches("backup."));
+    let mut backup = Backup { line: source.line(section.at), texts: Default::default() };
+    for entry in source.entries("backup.", section.table("[backup]")?) {
+        let Some(at) = names.iter().position(|name| *name == entry.name) else {
+            return Err(entry.unknown(&format!("[backup] accepts {}", listed(&names, "and"))));
+        };
+        backup.texts.insert(names[at], entry.text(keys[at])?);
+    }
+    Ok(backup)
 }
 
 fn nodes(source: Source<'_>, role: &'static str, entry: &Entry<'_>) -> Result<Vec<Node>, Error> {

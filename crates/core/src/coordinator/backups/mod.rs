@@ -2,10 +2,12 @@
 //!
 //! One node at a time runs a job, and reports on it. The number of the attempt fences its predecessors.
 
+pub mod chains;
 #[cfg(any(test, feature = "samples"))]
 pub mod sample;
 #[cfg(test)]
 mod tests;
+mod timetable;
 
 use std::collections::BTreeMap;
 
@@ -14,10 +16,13 @@ pub use quoring_api::bodies::backups::{BackupRequest, Job, JobState, Progress};
 use quoring_api::error::Error;
 use serde::{Deserialize, Serialize};
 
-/// The most jobs that are recorded. A further one replaces the oldest that has ended.
+/// The most jobs that are recorded. A further one replaces one that has ended.
 const MAX_RECORDED_BACKUPS: usize = 100;
 
-/// The most jobs that run at once.
+/// The number of recorded scheduled jobs beyond which they replace each other, and no manual job.
+const RESERVED_SCHEDULED_JOBS: usize = 20;
+
+/// The number of running jobs at which a manual one is refused.
 const MAX_RUNNING_BACKUPS: usize = 4;
 
 /// The most attempts at one job.
@@ -120,6 +125,34 @@ impl Backups {
         Ok(vec![*number])
     }
 
+    /// Records a scheduled job, which was planned when `after` was the id of the newest one.
+    ///
+    /// **No two scheduled jobs run at once.** For example, a leader plans a job and is paused. Its successor
+    /// begins a job. If the first leader is elected again, its plan names an older job, and is refused.
+    pub(super) fn begin_scheduled(
+        &mut self,
+        job: &Job,
+        after: Option<&str>,
+        now: String,
+    ) -> Result<Vec<u64>, Error> {
+        let last = self.scheduled().next();
+        if last.map(|job| &*job.id) != after || last.is_some_and(|job| job.state == JobState::Running) {
+            return Err(Error::Refused("another scheduled backup has begun meanwhile".into()));
+        }
+        self.begin(job, now)
+    }
+
+    /// Returns the job to forget when the list is full. The last good scheduled backup outlasts any number of
+    /// failures. Without scheduled jobs it is the oldest that has ended, as earlier releases decide.
+    fn least_useful(&self) -> Option<u64> {
+        let good = self.scheduled().find(|job| job.state == JobState::Done);
+        let spares_manual = self.scheduled().count() > RESERVED_SCHEDULED_JOBS;
+        let may_go = |job: &Job| {
+            job.state != JobState::Running && Some(job) != good && (job.is_scheduled() || !spares_manual)
+        };
+        self.0.iter().find(|(_, (job, _))| may_go(job)).map(|(number, _)| *number)
+    }
+
     fn begin(&mut self, job: &Job, now: String) -> Result<Vec<u64>, Error> {
         if let Some(other) = self.running().find(|other| other.to == job.to) {
             return Err(Error::Refused(format!(
@@ -127,7 +160,7 @@ impl Backups {
                 other.id
             )));
         }
-        if self.running().count() >= MAX_RUNNING_BACKUPS {
+        if !job.is_scheduled() && self.running().count() >= MAX_RUNNING_BACKUPS {
             return Err(Error::Refused(format!(
                 "{MAX_RUNNING_BACKUPS} backups are running; wait, or cancel one"
             )));
@@ -135,7 +168,7 @@ impl Backups {
         let number = self.0.last_key_value().map_or(0, |(last, _)| last + 1);
         let mut touched = vec![number];
         if self.0.len() >= MAX_RECORDED_BACKUPS
-            && let Some((&oldest, _)) = self.0.iter().find(|(_, (job, _))| job.state != JobState::Running)
+            && let Some(oldest) = self.least_useful()
         {
             self.0.remove(&oldest);
             touched.push(oldest);

@@ -133,9 +133,10 @@ impl<'s> Scaler<'s> {
         self.state.manual.splits.iter().filter(|at| self.map.shards.contains_key(*at)).count()
     }
 
-    /// Returns whether a backup is running. A merge voids the cut of one that is beginning.
+    /// Returns whether a manual backup is running. A merge voids the cut of one that is beginning. Scheduled
+    /// backups may run without a break, so they take another cut instead.
     fn runs_backup(&self) -> bool {
-        self.state.backups().running().next().is_some()
+        self.state.backups().running().any(|job| !job.is_scheduled())
     }
 
     fn may_split_any(&self) -> bool {

@@ -1,5 +1,7 @@
 //! The life of jobs, and their bytes.
 
+mod schedule;
+
 use super::{sample::*, *};
 use crate::fixed_bytes::check_variants;
 
