@@ -10,7 +10,7 @@
 
 use quoring_api::{
     bodies::{
-        backups::{BackupRequest, Backups, Job},
+        backups::{BackupRequest, BackupSchedule, Backups, Job, ScheduleStatus},
         cluster::{
             AnyLedArcs, CoordinatorChange, Draining, Load, Merged, NodeList, RowLocation, Split, Targets,
             TimeReset,
@@ -287,6 +287,14 @@ pub(super) static ROUTES: &[Route] = &[
             .with(&[], Nothing, Shows(of::<Backups>), &[200]),
         op(Post, "Start a backup", run!(backups::create), Root, ChangesAsParsed)
             .with(&[DryRun], Json(of::<BackupRequest>), Begun(of::<Job>), &[202, 409]),
+    ]),
+    control("/backups/schedule", Tag::Backups, About::Backup, &[
+        op(Get, "Show the schedule and the last good backup", run!(backups::schedule), Observe, Reads)
+            .with(&[], Nothing, Shows(of::<ScheduleStatus>), &[200]),
+        op(Put, "Set the schedule, and start a backup", run!(backups::set_schedule), Root, ChangesAsParsed)
+            .with(&[DryRun], Json(of::<BackupSchedule>), Shows(of::<ScheduleStatus>), &[200, 409]),
+        op(Delete, "End the schedule, and keep its backups", run!(backups::end_schedule), Root, Changes)
+            .with(&[DryRun], Nothing, Shows(of::<ScheduleStatus>), &[200, 409]),
     ]),
     control("/backups/{id}", Tag::Backups, About::Backup, &[
         op(Get, "Show a backup", run!(backups::get), Observe, Reads)

@@ -24,10 +24,10 @@ use crate::{
 };
 
 /// Interval between looks at a job.
-const JOB_POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const JOB_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// For how long the cluster may fail to show a job before the wait for it ends.
-const JOB_SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const JOB_SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Take a consistent backup of the whole cluster, and wait for it
 ///
@@ -60,7 +60,11 @@ pub(super) struct Create {
     dry_run: DryRun,
 }
 
-fn url(place: &str) -> Result<String, Failure> {
+pub(super) fn absolute(path: PathBuf) -> String {
+    std::path::absolute(&path).unwrap_or(path).display().to_string()
+}
+
+pub(super) fn url(place: &str) -> Result<String, Failure> {
     place
         .parse::<Location>()
         .map(|place| place.to_string())
@@ -72,7 +76,6 @@ impl Create {
         let base = |name: String| {
             if name.contains('/') || Path::new(&name).exists() { url(&name) } else { Ok(name) }
         };
-        let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path).display().to_string();
         let request = BackupRequest {
             to: url(&self.place.or(self.to).unwrap_or_default())?,
             incremental_of: self.incremental_of.map(base).transpose()?,
@@ -83,17 +86,23 @@ impl Create {
         let job = if self.detach { job } else { wait(client, job).await? };
         if job.incremental_of.is_some() && job.base.is_none() {
             eprintln!(
-                "This is a full backup: the shards have changed too much since the base, or its chain is full."
+                "This is a full backup: the shards have changed too much since the base, its chain is full, \
+                 or a schedule will prune it."
             );
         }
-        match job.state {
-            JobState::Cancelled => Err(failure(&job, "was cancelled")),
-            JobState::Failed => {
-                Err(failure(&job, &format!("failed: {}", job.error.as_deref().unwrap_or_default())))
-            }
-            _ if self.json => print_line(&json!(job).to_string()),
-            _ => show::backups(&[job]),
+        check(&job)?;
+        if self.json { print_line(&json!(job).to_string()) } else { show::backups(&[job]) }
+    }
+}
+
+/// Fails if a job has ended without a backup.
+pub(super) fn check(job: &Job) -> Result<(), Failure> {
+    match job.state {
+        JobState::Cancelled => Err(failure(job, "was cancelled")),
+        JobState::Failed => {
+            Err(failure(job, &format!("failed: {}", job.error.as_deref().unwrap_or_default())))
         }
+        JobState::Running | JobState::Done => Ok(()),
     }
 }
 
@@ -102,7 +111,7 @@ fn failure(job: &Job, what: &str) -> Failure {
 }
 
 /// Waits for the end of a job. A terminal on stderr shows its progress.
-async fn wait(client: &Client, mut job: Job) -> Result<Job, Failure> {
+pub(super) async fn wait(client: &Client, mut job: Job) -> Result<Job, Failure> {
     let style = ProgressStyle::with_template("{bar:30} {pos}/{len} shards, {msg} read, {elapsed}");
     let bar = ProgressBar::new(1)
         .with_style(style.expect("a valid template"))
@@ -118,7 +127,9 @@ async fn wait(client: &Client, mut job: Job) -> Result<Job, Failure> {
         match client.backup(&job.id).await {
             Ok(newer) => (job, heard) = (newer, Instant::now()),
             Err(_) if heard.elapsed() < JOB_SILENCE_TIMEOUT => {}
-            Err(error) => return Err(failure(&job, &format!("may go on, see quoring backup list: {error}"))),
+            Err(error) => {
+                return Err(failure(&job, &format!("may go on: {error}; run `quoring backup list`")));
+            }
         }
     }
     Ok(job)

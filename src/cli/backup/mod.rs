@@ -1,6 +1,7 @@
 //! `quoring backup`: makes and inspects backups.
 
 mod jobs;
+mod schedule;
 
 use clap::{Args, Subcommand};
 
@@ -18,6 +19,7 @@ use super::{
     quoring backup create /backups/monday\n  \
     quoring backup create /backups/tuesday --incremental-of /backups/monday\n  \
     quoring backup create s3://bucket/monday --key-file /etc/quoring/backup.key\n  \
+    quoring backup schedule /backups/hourly --every 1h --keep 14d\n  \
     quoring backup list")]
 pub(super) struct Backup {
     #[command(subcommand)]
@@ -29,6 +31,7 @@ pub(super) struct Backup {
 #[derive(Debug, Subcommand)]
 enum BackupCommand {
     Create(jobs::Create),
+    Schedule(schedule::Schedule),
     Verify(inspect::Verify),
     Show(inspect::Show),
     /// List the backups that the cluster has made or is making
@@ -60,6 +63,7 @@ impl Backup {
             BackupCommand::Verify(verify) => verify.run(),
             BackupCommand::Show(show) => show.run(),
             BackupCommand::Create(create) => block_on(create.run(&client()?)),
+            BackupCommand::Schedule(schedule) => block_on(schedule.run(&client()?)),
             BackupCommand::List { json } => block_on(jobs::list(&client()?, json)),
             BackupCommand::Cancel { id, dry_run } => block_on(jobs::cancel(&client()?, &id, &dry_run)),
             BackupCommand::Forget { id, dry_run } => block_on(jobs::forget(&client()?, &id, &dry_run)),

@@ -1,8 +1,14 @@
 //! Calls of a node that makes a backup: to the shards, and to the coordinators' leader.
 
 use bytes::Bytes;
-use quoring_api::ids::{GroupId, KeyRange, NodeId, PinId};
-use quoring_core::coordinator::backups::{Change, Job};
+use quoring_api::{
+    bodies::backups::ScheduleStatus,
+    ids::{GroupId, KeyRange, NodeId, PinId},
+};
+use quoring_core::{
+    config::BackupPolicy,
+    coordinator::backups::{Change, Job},
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -19,12 +25,18 @@ calls! {
     229 ChangeBackup => Job;
     230 GetBackups => Vec<Job>;
     231 ForgetBackup => Job;
+    240 GetSchedule => ScheduleStatus;
+    241 SetSchedule => ScheduleStatus;
+    242 TryDestination => Option<String>;
 }
 
 leader_calls! {
     ChangeBackup: Idempotent,
     GetBackups: None,
     ForgetBackup: NotIdempotent,
+    GetSchedule: None,
+    // A repeat would start another backup.
+    SetSchedule: NotIdempotent,
 }
 
 /// Tells the leader of some shards to commit a mark in each, and to hold back their answers from there.
@@ -93,11 +105,29 @@ pub struct GetBackups;
 #[non_exhaustive]
 pub struct ForgetBackup(pub String);
 
+/// Asks for the schedule and the last good backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct GetSchedule;
+
+/// Tries a destination and sets the schedule, or ends the schedule.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SetSchedule(pub(crate) Option<BackupPolicy>);
+
+/// Asks a coordinator why it could not run a schedule.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TryDestination {
+    pub(crate) policy: BackupPolicy,
+    /// A file that the leader has just written to the destination.
+    pub(crate) probe: String,
+    /// The check value of the leader's key.
+    pub(crate) key: Option<[u8; 32]>,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cluster::rpc::tests::row;
-    use quoring_api::ids::Position;
+    use quoring_api::{bodies::backups::BackupSchedule, ids::Position};
     use quoring_core::coordinator::backups::sample::{JOB, job};
 
     #[test]
@@ -105,6 +135,11 @@ mod tests {
         let (pin, group, key) = (PinId(2), GroupId(3), Bytes::from_static(b"k"));
         let key_range = KeyRange { start: Position(4), end: Position(5) };
         let marked = Marked { group, key_range, index: 6, members: vec![NodeId(7)] };
+        let policy = BackupPolicy::parse(&BackupSchedule::new("t")).unwrap();
+        let policy_text = "01 't' | 80dddb01 | 8090e4c004 | 00 00";
+        let mut status = ScheduleStatus::default();
+        (status.schedule, status.overdue, status.last_good_age_seconds) =
+            (Some(policy.document()), true, Some(7));
         let rows = [
             row(
                 Mark { pin, shards: vec![(group, key_range)] },
@@ -124,8 +159,21 @@ mod tests {
             row(ChangeBackup(Change::Cancel("i".into())), "03 01 'i'", &job(), JOB),
             row(GetBackups, "", &vec![job()], &format!("01 {JOB}")),
             row(ForgetBackup("i".into()), "01 'i'", &job(), JOB),
+            row(GetSchedule, "", &status, "01 01 't' 02 '1h' 03 '14d' 00 00 | 00 01 | 00*4 | 01 07 | 00*3"),
+            row(
+                SetSchedule(Some(policy.clone())),
+                &format!("01 {policy_text}"),
+                &Default::default(),
+                "00*11",
+            ),
+            row(
+                TryDestination { policy, probe: "p".into(), key: Some([9; 32]) },
+                &format!("{policy_text} | 01 'p' | 01 09*32"),
+                &Some("e".into()),
+                "01 01 'e'",
+            ),
         ];
-        assert_eq!(rows, [224, 225, 226, 227, 228, 229, 230, 231]);
+        assert_eq!(rows, [224, 225, 226, 227, 228, 229, 230, 231, 240, 241, 242]);
         assert_eq!(rows, METHODS, "a call without a row");
     }
 }

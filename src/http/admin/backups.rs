@@ -1,26 +1,32 @@
 //! Requests about backups. Making one takes every right: it reveals all data and the hashes of all tokens,
 //! and it reads and writes a node's files.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use hyper::{Method, StatusCode, Version, header::LOCATION};
 use quoring_api::{
     bodies::{
-        backups::{BackupRequest, Backups, Job, JobState},
+        backups::{BackupRequest, BackupSchedule, Backups, Job, JobState},
         plans::Preview,
     },
     error::Error,
     format::ClusterVersion,
 };
-use quoring_core::coordinator::{
-    backups::{Change, unknown_job},
-    command::Command,
+use quoring_core::{
+    config::BackupPolicy,
+    coordinator::{
+        backups::{Change, unknown_job},
+        command::Command,
+    },
 };
+use tokio::time::Instant;
 
 use super::plans;
 use crate::{
     cluster::rpc::{
-        backup::{ChangeBackup, ForgetBackup, GetBackups},
+        backup::{ChangeBackup, ForgetBackup, GetBackups, GetSchedule, SetSchedule},
         plans::DryRun,
     },
     http::{
@@ -39,11 +45,25 @@ use crate::{
     runtime::backup::Location,
 };
 
-/// `POST /backups`.
-pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
+/// The time for setting a schedule. It outlasts the first contact with S3, so that the error names a cause,
+/// and ends before clients give up.
+const SET_SCHEDULE_TIMEOUT: Duration = Duration::from_millis(9_500);
+
+fn check_size(call: &Call) -> Result<(), Problem> {
     if call.body.len() > MAX_BACKUP_REQUEST_BYTES {
         return Err(Problem::invalid(format!("the body may have {MAX_BACKUP_REQUEST_BYTES} bytes at most")));
     }
+    Ok(())
+}
+
+fn place(to: &str) -> Result<Location, Problem> {
+    let place = to.parse().ok().filter(|_| to.contains("://"));
+    place.ok_or_else(|| Problem::invalid("'to' must be file:///absolute/path or s3://bucket/prefix"))
+}
+
+/// `POST /backups`.
+pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
+    check_size(&call)?;
     let Object::<BackupRequest>(request) =
         parse(&call.body, r#"an object such as {"to": "file:///backups/1"}"#)?;
     if call.is_dry_run {
@@ -65,9 +85,7 @@ pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
 
 /// Answers the dry run of a backup. Trying its place would write there.
 async fn dry_run(call: &Call, to: &str) -> Result<Response, Problem> {
-    let place = to.parse::<Location>().ok().filter(|_| to.contains("://"));
-    let place =
-        place.ok_or_else(|| Problem::invalid("'to' must be file:///absolute/path or s3://bucket/prefix"))?;
+    let place = place(to)?;
     let begin = Command::Backup(Change::Begin(Job { to: place.to_string(), ..Job::default() }.into()));
     let mut preview = call.backend().coordinate(DryRun::from(begin), call.deadline).await?;
     preview.add_risk("a dry run does not try the place, the base or the key of a backup".into());
@@ -112,6 +130,48 @@ async fn forget(call: &Call, id: String) -> Result<Response, Problem> {
         _ => Preview::accepted(epoch),
     };
     plans::respond(None, vec!["remove the backup from the list".into()], preview)
+}
+
+/// `GET /backups/schedule`.
+pub(crate) async fn schedule(call: Call) -> Result<Response, Problem> {
+    response::json(&call.backend().coordinate(GetSchedule, call.deadline).await?)
+}
+
+/// `PUT /backups/schedule`.
+pub(crate) async fn set_schedule(call: Call) -> Result<Response, Problem> {
+    check_size(&call)?;
+    let example = r#"an object such as {"to": "file:///backups", "every": "1h", "keep": "14d"}"#;
+    let Object::<BackupSchedule>(mut written) = parse(&call.body, example)?;
+    written.to = place(&written.to)?.to_string();
+    if written.key_file.as_ref().is_some_and(|path| !path.starts_with('/')) {
+        return Err(Problem::invalid("'key_file' must be an absolute path"));
+    }
+    let policy = BackupPolicy::parse(&written).map_err(|error| Problem::invalid(error.to_string()))?;
+    call.require_version(ClusterVersion::OPTIONS)?;
+    let BackupSchedule { to, every, keep, .. } = written;
+    if call.is_dry_run {
+        let mut preview = Preview::accepted(call.backend().require_map()?.epoch);
+        preview.add_risk("a dry run does not try the destination or the key".into());
+        return plans::respond(
+            None,
+            vec![format!("back up to {to} every {every}, and keep {keep}")],
+            preview,
+        );
+    }
+    call.audit.set_subjects([Subject { target: Some(to), ..Subject::default() }]);
+    call.audit.announce(call.deadline).await?;
+    let deadline = Instant::now() + SET_SCHEDULE_TIMEOUT;
+    response::json(&call.backend().coordinate(SetSchedule(Some(policy)), deadline).await?)
+}
+
+/// `DELETE /backups/schedule`.
+pub(crate) async fn end_schedule(call: Call) -> Result<Response, Problem> {
+    call.require_version(ClusterVersion::OPTIONS)?;
+    if call.is_dry_run {
+        let preview = Preview::accepted(call.backend().require_map()?.epoch);
+        return plans::respond(None, vec!["end the backup schedule".into()], preview);
+    }
+    response::json(&call.backend().coordinate(SetSchedule(None), call.deadline).await?)
 }
 
 /// `GET /backup`. It changes nothing, but is audited as if it did.

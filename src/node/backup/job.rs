@@ -2,7 +2,7 @@
 //!
 //! The node that got the request runs the job, as paths mean its files. If its reports stop, the
 //! coordinators' leader begins a new attempt, with a new cut. Two attempts in one place do not harm each
-//! other.
+//! other. A scheduled job is never taken over, and is done only once its backup has been read back.
 
 use std::{
     path::{Path, PathBuf},
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use quoring_api::error::Error;
 use quoring_core::{
     coordinator::{
-        backups::{BackupRequest, Change, Job, JobState},
+        backups::{BackupRequest, Change, Job, JobState, chains::Name},
         status::rfc3339,
     },
     ring::map::ClusterMap,
@@ -37,7 +37,7 @@ use crate::{
     },
     node::state::Node,
     runtime::{
-        backup::{self, Backup, Head, Key, Location, Sink, Writer},
+        backup::{self, Backup, Head, Key, Location, Pace, Sink, Work, Writer},
         tasks::spawn_blocking,
     },
 };
@@ -50,6 +50,13 @@ const BACKUP_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Time limit for one report.
 const BACKUP_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a scheduled job runs on after it has sent the last report that was accepted. The leader waits
+/// longer before it starts another job, so a node that is cut off has stopped by then.
+pub(in crate::node) const SCHEDULED_JOB_LEASE: Duration = Duration::from_secs(8);
+
+/// Reading a backup back may take this many times as long as writing it, beyond [`SINK_TIMEOUT`].
+const READ_BACK_TIME_FACTOR: u32 = 50;
 
 /// Number of tries of a report that the job cannot go on without.
 const MAX_REPORT_TRIES: usize = 20;
@@ -81,7 +88,7 @@ impl From<backup::Error> for Stop {
     }
 }
 
-pub(super) fn new_id() -> String {
+pub(in crate::node) fn new_id() -> String {
     format!("{:016x}", random::value::<u64>())
 }
 
@@ -94,6 +101,11 @@ pub(in crate::node) async fn begin(
     let (router, BackupRequest { to, incremental_of, key_file, bytes_per_second }) = (&node.router, request);
     let map = router.require_data()?;
     let to = place(&to)?;
+    if Name::parse(&to).is_some() {
+        return Err(Error::Invalid(
+            "a schedule would prune a backup with this name; choose another one".into(),
+        ));
+    }
     let base = match &incremental_of {
         Some(base) => Some(find_base(router, base, deadline).await?),
         None => None,
@@ -104,7 +116,7 @@ pub(in crate::node) async fn begin(
     let checked = job.clone();
     let check = router.tasks().spawn("check a place", async move {
         let _permit = permit;
-        if let Some(base) = open(&checked).await?.2.filter(|base| why_full(base, &map).is_none()) {
+        if let Some(base) = open(&checked).await?.2.filter(|base| why_full(&checked, base, &map).is_none()) {
             Writer::check_base(&base, map.cluster)?;
         }
         let Some(path) = claim(&checked) else { return Ok(()) };
@@ -128,16 +140,22 @@ pub(in crate::node) async fn begin(
 
 /// Returns why a backup of this map cannot be an increment of `base`, which is the cluster's own. A schedule
 /// of increments must not fail because the shards have changed, so such a job makes a full backup.
-fn why_full(base: &Backup, map: &ClusterMap) -> Option<String> {
+fn why_full(job: &Job, base: &Backup, map: &ClusterMap) -> Option<String> {
     let arcs: Vec<_> = map.arcs().map(|(arc, _)| arc).collect();
-    Writer::why_full(base, &arcs).filter(|_| base.manifest().head.cluster == map.cluster)
+    let will_expire = !job.is_scheduled() && base.manifest().head.id.starts_with(Job::SCHEDULED_PREFIX);
+    let why = if will_expire {
+        Some("the schedule will prune the base".into())
+    } else {
+        Writer::why_full(base, &arcs)
+    };
+    why.filter(|_| base.manifest().head.cluster == map.cluster)
 }
 
 /// Returns the empty file that lies in a job's directory while it runs. A node that takes the job over must
 /// see it: on another machine, the same path may be another disk.
 fn claim(job: &Job) -> Option<PathBuf> {
     let Ok(Location::Path(directory)) = job.to.parse() else { return None };
-    Some(directory.join(format!("{}.job", job.id)))
+    (!job.is_scheduled()).then(|| directory.join(format!("{}.job", job.id)))
 }
 
 async fn remove_claim(job: &Job) {
@@ -182,8 +200,8 @@ async fn find_base(router: &Router, name: &str, deadline: Instant) -> Result<Str
     }
 }
 
-async fn read_key(job: &Job) -> Result<Option<Key>, backup::Error> {
-    let Some(path) = job.key_file.clone() else { return Ok(None) };
+pub(in crate::node) async fn read_key(file: Option<String>) -> Result<Option<Key>, backup::Error> {
+    let Some(path) = file else { return Ok(None) };
     if fs::metadata(&path).await.is_ok_and(|file| !file.is_file()) {
         return Err(backup::Error::Invalid("'key_file' must be a regular file".into()));
     }
@@ -193,7 +211,7 @@ async fn read_key(job: &Job) -> Result<Option<Key>, backup::Error> {
 
 /// Opens a job's sink, key and base.
 async fn open(job: &Job) -> Result<(Sink, Option<Key>, Option<Backup>), backup::Error> {
-    let key = read_key(job).await?;
+    let key = read_key(job.key_file.clone()).await?;
     let base = match &job.base {
         Some(base) => {
             let opened = Backup::open(&base.parse()?, key.as_ref()).await;
@@ -204,8 +222,8 @@ async fn open(job: &Job) -> Result<(Sink, Option<Key>, Option<Backup>), backup::
     Ok((Sink::create(&job.to.parse()?).await?, key, base))
 }
 
-/// Runs a job until it ends or is taken from this node.
-pub(in crate::node) async fn run(router: Router, mut job: Job) {
+/// Runs a job until it ends, and returns it; `None` if it was taken from this node.
+pub(in crate::node) async fn run(router: Router, mut job: Job) -> Option<Job> {
     while job.state == JobState::Running {
         tracing::info!(job.id, job.to, job.attempt, "backup begins");
         let attempt = Attempt { router: &router, job: Mutex::new(job) };
@@ -216,7 +234,10 @@ pub(in crate::node) async fn run(router: Router, mut job: Job) {
         }
         let change = match result {
             Ok(()) => Change::Report(Job { state: JobState::Done, ..job }.into()),
-            Err(Stop::Dismissed) => return tracing::info!(job.id, "backup is no longer run here"),
+            Err(Stop::Dismissed) => {
+                tracing::info!(job.id, "backup is no longer run here");
+                return None;
+            }
             Err(Stop::CutLost(error)) => {
                 tracing::warn!(job.id, %error, "backup needs a new cut");
                 Change::Restart { id: job.id, attempt: job.attempt, node: job.node }
@@ -226,13 +247,13 @@ pub(in crate::node) async fn run(router: Router, mut job: Job) {
                 Change::Report(job.into())
             }
         };
-        let Ok(recorded) = record(&router, change).await else { return };
-        job = recorded;
+        job = record(&router, change).await.ok()?;
     }
     match &job.error {
         Some(error) => tracing::warn!(job.id, error, "backup failed"),
         None => tracing::info!(job.id, job.progress.bytes, job.held_ms, "backup {}", job.state),
     }
+    Some(job)
 }
 
 /// Has a change committed by the coordinators.
@@ -260,14 +281,25 @@ pub(super) async fn write_page(writer: &mut Writer, page: Page) -> Result<(), ba
     writer.write(page.pairs).await
 }
 
+/// Reads a complete backup and its bases as a restore would, and marks it as verified.
+async fn read_back(job: &Job, key: Option<&Key>) -> Result<(), backup::Error> {
+    let (location, pace) =
+        (job.to.parse()?, job.bytes_per_second.map_or_else(Pace::by_processors, Pace::by_rate));
+    Backup::open(&location, key).await?.verify_at(pace, |_| ()).await?;
+    backup::mark_verified(&location).await
+}
+
+fn hangs() -> backup::Error {
+    backup::Error::Storage("the place of the backup does not respond; check it".into())
+}
+
 async fn in_time<T>(
     job: &Job,
     step: impl Future<Output = Result<T, backup::Error>>,
 ) -> Result<T, backup::Error> {
-    let hangs = |_| backup::Error::Storage("the place of the backup does not respond; check it".into());
     timeout(if job.to.starts_with("s3:") { S3_STEP_TIMEOUT } else { SINK_TIMEOUT }, step)
         .await
-        .map_err(hangs)?
+        .map_err(|_| hangs())?
 }
 
 /// One attempt at a job.
@@ -285,8 +317,10 @@ impl Attempt<'_> {
     async fn run(&self) -> Result<(), Stop> {
         let mut writer = None;
         let result = tokio::select! {
-            result = Box::pin(self.write(&mut writer)) => result,
+            // A node that was paused must see the end of its lease before it writes again.
+            biased;
             result = self.keep_reporting() => result,
+            result = Box::pin(self.write(&mut writer)) => result,
         };
         if let (Err(_), Some(mut writer)) = (&result, writer) {
             // The last report must not wait for long: the job would be taken over. The removal goes on.
@@ -302,14 +336,21 @@ impl Attempt<'_> {
     }
 
     async fn keep_reporting(&self) -> Result<(), Stop> {
+        let (is_scheduled, mut renewed) = (self.job().is_scheduled(), Instant::now());
         loop {
             sleep(BACKUP_REPORT_INTERVAL).await;
-            self.report().await?;
+            let sent = Instant::now();
+            tokio::select! {
+                biased;
+                () = sleep_until(renewed + SCHEDULED_JOB_LEASE), if is_scheduled => return Err(Stop::Dismissed),
+                reported = self.report() => reported?,
+            }
+            renewed = sent;
         }
     }
 
-    async fn write(&self, writer: &mut Option<Writer>) -> Result<(), Stop> {
-        let job = self.job();
+    async fn write(&self, unfinished: &mut Option<Writer>) -> Result<(), Stop> {
+        let (job, started) = (self.job(), Instant::now());
         if let Some(path) = claim(&job).filter(|_| job.attempt > 1)
             && !matches!(timeout(SINK_TIMEOUT, fs::try_exists(path)).await, Ok(Ok(true)))
         {
@@ -318,7 +359,9 @@ impl Attempt<'_> {
             return in_time(&job, self.adopt(&job)).await.map_err(|_| Stop::Failed(why));
         }
         let (sink, key, mut base) = match in_time(&job, open(&job)).await {
-            Err(backup::Error::Exists(_)) => return Ok(in_time(&job, self.adopt(&job)).await?),
+            Err(backup::Error::Exists(_)) if !job.is_scheduled() => {
+                return Ok(in_time(&job, self.adopt(&job)).await?);
+            }
             opened => opened?,
         };
         let cut = Cut::take(self.router, Instant::now() + CUT_TIMEOUT).await;
@@ -327,7 +370,7 @@ impl Attempt<'_> {
             let mut job = self.job.lock();
             (job.moment, job.held_ms) = (Some(rfc3339(cut.at)), Some(cut.held_ms));
             job.progress.shards = cut.map.shards.len() as u64;
-            if let Some(why) = base.as_ref().and_then(|base| why_full(base, &cut.map)) {
+            if let Some(why) = base.as_ref().and_then(|base| why_full(&job, base, &cut.map)) {
                 tracing::warn!(job.id, why, "an incremental backup becomes a full one");
                 (job.base, base) = (None, None);
             }
@@ -338,14 +381,20 @@ impl Attempt<'_> {
             head.auth = newer.auth;
         }
         let new = Writer::under(cut.map.partitioner(), sink, head, key.as_ref(), base)?;
-        let writer = writer.insert(new.with_settings(cut.map.all_settings()));
-        let mut began = Instant::now();
+        let writer = unfinished.insert(new.with_settings(cut.map.all_settings()));
+        // An operator waits for a full backup, but the others are routine work.
+        let is_routine = job.is_scheduled() || job.base.is_some();
+        let (mut began, mut pace) = (Instant::now(), Pace::by_processors());
         while let Some(page) = cut.next_page().await.map_err(Stop::CutLost)? {
-            let Page { bytes, is_last, .. } = page;
+            let (cells, bytes, is_last) = (page.pairs.len() as u64, page.bytes, page.is_last);
             in_time(&job, write_page(writer, page)).await?;
             if let Some(rate) = job.bytes_per_second {
                 sleep_until(began + Duration::from_micros(bytes * 1_000_000 / rate)).await;
                 began = Instant::now();
+            } else if is_routine {
+                // The worker and this node have each passed over the page.
+                pace.after(Work { cells: 2 * cells, bytes: 2 * bytes }).await;
+                pace.after(writer.take_work()).await;
             }
             let progress = &mut self.job.lock().progress;
             progress.shards_done += u64::from(is_last);
@@ -357,12 +406,21 @@ impl Attempt<'_> {
         self.report().await?;
         let bytes = in_time(&job, writer.finish()).await?;
         self.job.lock().progress.bytes = bytes;
+        // This frees the buffers of the base.
+        *unfinished = None;
+        if job.is_scheduled() {
+            let limit = SINK_TIMEOUT + started.elapsed() * READ_BACK_TIME_FACTOR;
+            let read = timeout(limit, Box::pin(read_back(&job, key.as_ref())))
+                .await
+                .unwrap_or_else(|_| Err(hangs()));
+            read.map_err(|error| Stop::Failed(format!("it cannot be read back: {error}")))?;
+        }
         Ok(())
     }
 
     /// Accepts the complete backup in the job's place if an earlier attempt wrote it, and could not say so.
     async fn adopt(&self, job: &Job) -> Result<(), backup::Error> {
-        let found = Backup::open(&job.to.parse()?, read_key(job).await?.as_ref()).await?;
+        let found = Backup::open(&job.to.parse()?, read_key(job.key_file.clone()).await?.as_ref()).await?;
         let (manifest, mut job) = (found.manifest(), self.job.lock());
         if manifest.head.id != job.id {
             return Err(backup::Error::Exists(job.to.clone()));

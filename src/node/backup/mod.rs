@@ -3,6 +3,7 @@
 //! Not here: the format and the sinks ([`crate::runtime::backup`]).
 
 pub mod cut;
+pub(super) mod destinations;
 pub(super) mod job;
 pub(super) mod replica;
 pub(super) mod stream;

@@ -18,6 +18,8 @@ use crate::{cluster::replica::CoordinatorReplica, node::backup::job};
 /// Time without a report after which a job is taken over.
 const BACKUP_TAKEOVER_AFTER: Duration = Duration::from_secs(10);
 
+const _: () = assert!(job::SCHEDULED_JOB_LEASE.as_secs() < BACKUP_TAKEOVER_AFTER.as_secs());
+
 /// Commits a change, and returns its job.
 pub(super) async fn change(
     coordinator: &Coordinator,
@@ -27,6 +29,10 @@ pub(super) async fn change(
 ) -> Result<Job, Error> {
     let id = change.id().to_owned();
     propose(group, &Command::Backup(change), deadline).await?.into_result()?;
+    recorded(coordinator, &id)
+}
+
+pub(super) fn recorded(coordinator: &Coordinator, id: &str) -> Result<Job, Error> {
     coordinator.shared.state().backups().all().find(|job| job.id == id).cloned().ok_or_else(unknown_job)
 }
 
@@ -38,8 +44,7 @@ pub(super) async fn forget(
     deadline: Instant,
 ) -> Result<Job, Error> {
     group.read_barrier(deadline).await?;
-    let job = coordinator.shared.state().backups().all().find(|job| job.id == id).cloned();
-    let job = job.ok_or_else(unknown_job)?;
+    let job = recorded(coordinator, &id)?;
     propose(group, &AnyCommand::Added(AddedCommand::ForgetBackup(id)), deadline).await?.into_result()?;
     Ok(job)
 }
@@ -68,6 +73,13 @@ impl Runners {
         self.0 = coordinator.shared.state().backups().running().map(seen).collect();
         for (silent, since) in &self.0 {
             if since.elapsed() < BACKUP_TAKEOVER_AFTER {
+                continue;
+            }
+            if silent.is_scheduled() {
+                // The schedule tries again in a new folder, which the silent node cannot touch if it returns.
+                let mut job = silent.clone();
+                job.fail(format!("its node {} fell silent", silent.node));
+                let _ = change(coordinator, group, Change::Report(job.into()), deadline).await;
                 continue;
             }
             let node = coordinator.node.advertise.to_string();

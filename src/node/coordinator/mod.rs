@@ -16,6 +16,7 @@ mod observations;
 mod plans;
 mod restore;
 mod scaling;
+pub(super) mod schedule;
 pub(super) mod service;
 mod settings;
 mod splits;
@@ -44,6 +45,7 @@ pub(super) async fn run(coordinator: Arc<Coordinator>) -> anyhow::Result<()> {
         tasks.spawn("compare replicas", verifier::run(coordinator.clone(), group.clone()));
         tasks.spawn("restore lost splits", splits::restore_lost(coordinator.clone(), group.clone()));
         tasks.spawn("scale shards", scaling::run(coordinator.clone(), group.clone()));
+        tasks.spawn("schedule backups", schedule::run(coordinator.clone(), group.clone()));
         let membership = tasks.spawn("change members", membership::run(coordinator.clone(), group.clone()));
         leader::run(coordinator.clone(), group).await;
         // A panic in it has ended the process.

@@ -22,7 +22,7 @@ use super::{
     group::{observed, propose},
     indexes, joining, leave, membership, merges,
     observations::WorkerReport,
-    plans, restore,
+    plans, restore, schedule,
     settings::{self, tokens, version},
     splits::{self, SplitPosition},
     state::{Coordinator, not_bootstrapped},
@@ -33,7 +33,7 @@ use crate::cluster::{
     rpc::{
         self, EncodedCall,
         auth::{ChangeAuth, ConfirmMap, GetTokens, ReportUses},
-        backup::{ChangeBackup, ForgetBackup, GetBackups},
+        backup::{ChangeBackup, ForgetBackup, GetBackups, GetSchedule, SetSchedule},
         coordinator::{
             ActiveWorker, AddCoordinator, DrainWorker, GetCluster, GetCoordinators, GetStanding, Join,
             ListWorkers, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
@@ -97,6 +97,8 @@ pub(in crate::node) async fn handle(
             group.read_barrier(deadline).await?;
             Ok(coordinator.shared.state().backups().all().cloned().collect())
         },
+        GetSchedule(_) => group.read_barrier(deadline).await.map(|_| schedule::status(coordinator)),
+        SetSchedule(SetSchedule(policy)) => Box::pin(schedule::set(coordinator, &group, policy, deadline)).await,
         RepairMap(repair_map) => propose(&group, &Command::Mend(repair_map), deadline).await?.into_result(),
         AdvanceRestore(request) => restore::advance(coordinator, &group, request, deadline).await,
         AdoptSettings(offer) => restore::adopt_settings(coordinator, &group, offer, deadline).await,

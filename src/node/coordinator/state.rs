@@ -20,7 +20,7 @@ use crate::{
         peer::Peer,
         replica::{CoordinatorReplica, Shared},
     },
-    node::{identity, not_ready::Readiness, state::Node},
+    node::{backup::destinations::Destinations, identity, not_ready::Readiness, state::Node},
     runtime::tasks::Tasks,
 };
 pub(super) use quoring_core::coordinator::state::not_bootstrapped;
@@ -51,6 +51,9 @@ pub(crate) struct Coordinator {
     pub(super) applying: Arc<Semaphore>,
     /// Held by the request that runs a merge.
     pub(super) merging: tokio::sync::Mutex<()>,
+    pub(in crate::node) destinations: Destinations,
+    /// Why this leader's last pruning of backups has failed.
+    pub(super) prune_error: Mutex<Option<String>>,
     /// Wakes the verifier.
     pub(super) verification_started: Notify,
     /// Observations of the other nodes, while this coordinator leads.
@@ -75,6 +78,8 @@ impl Coordinator {
             admission.open();
         }
         let coordinator = Arc::new(Self {
+            destinations: Destinations::new(node.router.clone()),
+            prune_error: Mutex::default(),
             node,
             readiness: Readiness::default(),
             tasks: Tasks::new("coordinator"),

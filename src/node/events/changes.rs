@@ -56,6 +56,7 @@ pub(in crate::node) fn between(before: &Snapshot, after: &Snapshot) -> Vec<Chang
     if before.map.epoch != after.map.epoch {
         changes.extend(of_members(&before.map, &after.map));
         changes.extend(of_settings(&before.map, &after.map));
+        changes.extend(of_schedule(&before.map, &after.map));
         changes.extend(condensed(of_shards(&before.map, &after.map)));
     }
     changes.extend(of_backups(&before.backups, &after.backups));
@@ -125,6 +126,20 @@ fn of_settings(before: &IndexedMap, after: &IndexedMap) -> Option<Change> {
         .then(|| Change::new(Kind::Settings, Notice, format!("the settings changed: {changed}")))
 }
 
+fn of_schedule(before: &IndexedMap, after: &IndexedMap) -> Option<Change> {
+    let [old, new] = [before, after].map(|map| {
+        let schedule = map.all_settings().backup_schedule.as_ref().filter(|it| it.since.is_some());
+        schedule.map(|schedule| schedule.policy.document())
+    });
+    let text = match &new {
+        Some(it) => {
+            format!("backups are scheduled every {} to {}, and kept for {}", it.every, it.to, it.keep)
+        }
+        None => "the backup schedule was turned off".to_owned(),
+    };
+    (old != new).then(|| Change::new(Kind::Settings, Notice, text))
+}
+
 fn of_shards(before: &ClusterMap, after: &ClusterMap) -> Vec<Change> {
     if before.shards.is_empty() && !after.shards.is_empty() {
         let text = format!("the cluster created {}", words::counted(after.shards.len(), "shard"));
@@ -171,13 +186,20 @@ fn of_shards(before: &ClusterMap, after: &ClusterMap) -> Vec<Change> {
 
 fn of_backups(before: &[Job], after: &[Job]) -> Vec<Change> {
     let mut changes = Vec::new();
+    let mut last_outcome = None;
     for job in after {
+        // A schedule would push all other events out of the log, so only a change of its outcome is told.
+        if job.is_scheduled()
+            && (job.state == JobState::Running || last_outcome.replace(job.state) == Some(job.state))
+        {
+            continue;
+        }
         let mut tell = |severity, what: &str| {
             let text = format!("the backup {} to {} {what}", job.id, job.to);
             changes.push(Change::new(Kind::Backup, severity, text).of_node(&job.node));
         };
         let old = before.iter().find(|old| old.id == job.id).map(|old| old.state);
-        if old.is_none() {
+        if old.is_none() && !job.is_scheduled() {
             tell(Notice, "began");
         }
         match job.state {

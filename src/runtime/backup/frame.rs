@@ -75,6 +75,11 @@ impl Key {
         Self { secret: Salt::new(HKDF_SHA256, MAGIC).extract(secret), former: Vec::new() }
     }
 
+    /// Returns a value that is equal for equal keys, and reveals nothing about them.
+    pub(crate) fn check_value(&self) -> [u8; 32] {
+        self.derive(0).1
+    }
+
     /// Returns the cipher of one backup, and the value that tells a wrong key from damage.
     fn derive(&self, salt: u128) -> (LessSafeKey, [u8; 32]) {
         let (salt, mut check) = (salt.to_be_bytes(), [0; 32]);

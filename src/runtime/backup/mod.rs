@@ -5,6 +5,7 @@
 //!
 //! Not here: how the shards agree on a moment, and how a cluster takes the data back.
 
+mod destination;
 mod error;
 mod frame;
 #[cfg(any(test, feature = "fuzz"))]
@@ -12,6 +13,7 @@ mod frame;
 pub(crate) mod fuzz;
 mod location;
 mod manifest;
+mod pace;
 mod reader;
 mod s3;
 mod storage;
@@ -19,6 +21,10 @@ mod storage;
 mod tests;
 mod writer;
 
+pub(crate) use self::{
+    destination::{Destination, absolute, mark_verified, scheduled_backups, unapplied_schedule},
+    pace::{Pace, Work},
+};
 pub use self::{
     error::Error,
     frame::Key,

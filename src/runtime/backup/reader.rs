@@ -1,6 +1,6 @@
 //! Reads a backup, merged with the backups that it builds on. It holds one part and one chunk of each.
 
-use std::{ops::Range, sync::Arc};
+use std::{mem, ops::Range, sync::Arc};
 
 use bytes::{Buf as _, Bytes};
 use quoring_api::{ids::KeyRange, partitioner::AnyPartitioner};
@@ -15,6 +15,7 @@ use super::{
     frame::{Codec, END_MARK, FOOTER_BYTES, HEADER_BYTES, Key, Kind, MAX_BACKUP_FRAME_BYTES},
     location::Location,
     manifest::{Manifest, Section},
+    pace::{Pace, Work},
     storage::Source,
 };
 
@@ -115,11 +116,13 @@ impl Layer {
         Ok(())
     }
 
-    async fn verify_checksum(&mut self) -> Result<(), Error> {
+    async fn verify_checksum(&mut self, pace: &mut Pace) -> Result<(), Error> {
         const STEP_BYTES: u64 = 1 << 20;
         let (mut whole, end) = (Context::new(&SHA256), self.source.length - FOOTER_BYTES + 8);
         for offset in (0..end).step_by(STEP_BYTES as usize) {
-            whole.update(&self.source.read(offset, STEP_BYTES.min(end - offset)).await?);
+            let bytes = STEP_BYTES.min(end - offset);
+            whole.update(&self.source.read(offset, bytes).await?);
+            pace.after(Work { cells: 0, bytes }).await;
         }
         if self.source.read(end, 32).await? != whole.finish().as_ref() {
             return Err(damaged("it fails its SHA-256 checksum"));
@@ -139,6 +142,8 @@ pub struct Backup {
     layers: Vec<Layer>,
     /// The arc whose cells the cursor gives; `None` if all that it passes belong to it.
     filter: Option<KeyRange>,
+    /// What the cursor has passed since the last [`Backup::take_work`], in all layers.
+    work: Work,
 }
 
 impl Backup {
@@ -155,7 +160,7 @@ impl Backup {
             let base = base.map_err(|error| Error::Base(place.clone(), error.into()))?;
             layers.push(base);
         }
-        Ok(Self { layers, filter: None })
+        Ok(Self { layers, filter: None, work: Work::default() })
     }
 
     /// Returns the table of contents.
@@ -224,7 +229,9 @@ impl Backup {
                 self.layers.iter().filter_map(|layer| layer.current.as_ref()).min_by_key(|pair| &pair.0);
             let Some((key, value)) = least.cloned() else { return Ok(None) };
             for (depth, layer) in self.layers.iter_mut().enumerate() {
-                if layer.current.as_ref().is_some_and(|(current, _)| *current == key) {
+                if let Some((_, passed)) = layer.current.as_ref().filter(|(current, _)| *current == key) {
+                    self.work.cells += 1;
+                    self.work.bytes += (key.len() + passed.len()) as u64;
                     layer.advance().await.map_err(|error| layer.blame(depth, error))?;
                 }
             }
@@ -238,9 +245,21 @@ impl Backup {
         }
     }
 
+    pub(super) fn take_work(&mut self) -> Work {
+        mem::take(&mut self.work)
+    }
+
     /// Checks every byte of the chain, and that shards would accept all that the manifest promises. Calls
     /// `visit` with the key of each cell.
-    pub async fn verify(&mut self, mut visit: impl FnMut(&[u8])) -> Result<(), Error> {
+    pub async fn verify(&mut self, visit: impl FnMut(&[u8])) -> Result<(), Error> {
+        self.verify_at(Pace::default(), visit).await
+    }
+
+    pub(crate) async fn verify_at(
+        &mut self,
+        mut pace: Pace,
+        mut visit: impl FnMut(&[u8]),
+    ) -> Result<(), Error> {
         let partitioner = self.partitioner();
         for section in self.manifest().sections.clone() {
             let (mut cells, mut answers) = (0, 0);
@@ -251,11 +270,13 @@ impl Backup {
                     return Err(damaged("a cell does not belong to its shard"));
                 }
                 visit(&key);
+                pace.after(self.take_work()).await;
                 cells += 1;
             }
             self.seek_answers(&section).await?;
             while let Some((key, value)) = self.next().await? {
                 import::check_answer(&key, &value).map_err(damaged)?;
+                pace.after(self.take_work()).await;
                 answers += 1;
             }
             if (cells, answers) != (section.cells, section.answers) {
@@ -263,7 +284,7 @@ impl Backup {
             }
         }
         for (depth, layer) in self.layers.iter_mut().enumerate() {
-            layer.verify_checksum().await.map_err(|error| layer.blame(depth, error))?;
+            layer.verify_checksum(&mut pace).await.map_err(|error| layer.blame(depth, error))?;
         }
         Ok(())
     }

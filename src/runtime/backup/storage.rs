@@ -27,9 +27,9 @@ use crate::runtime::tasks::spawn_blocking;
 const PART_BYTES: u64 = 4 << 20;
 /// The most parts that are written at once.
 const MAX_PARTS_IN_FLIGHT: usize = 4;
-const COMPLETE: &str = "complete";
+pub(super) const COMPLETE: &str = "complete";
 /// The beginning of the name of a claim. It sorts before [`COMPLETE`].
-const CLAIM: &str = "claim-";
+pub(super) const CLAIM: &str = "claim-";
 
 /// The age, by the server's clock, at which a claim no longer counts. Its writer has given up long before.
 const CLAIM_TTL_SECONDS: i64 = 3_600;
@@ -42,7 +42,7 @@ fn part_name(attempt: &str, number: u64) -> String {
 }
 
 /// Returns a function that turns a failure into an error of one line.
-fn failed(doing: &str, location: &Location) -> impl FnOnce(Failure) -> Error + use<> {
+pub(super) fn failed(doing: &str, location: &Location) -> impl FnOnce(Failure) -> Error + use<> {
     let doing = format!("cannot {doing} {location}");
     let advice = match location {
         Location::Path(_) => "check the path, its permissions and its disk",
@@ -56,14 +56,22 @@ fn failed(doing: &str, location: &Location) -> impl FnOnce(Failure) -> Error + u
 
 /// Files by name.
 #[derive(Clone)]
-enum Folder {
+pub(super) enum Folder {
     Directory(PathBuf),
     S3(Box<Bucket>),
 }
 
 impl Folder {
+    /// Opens a place for writing, and creates it if it is a missing directory.
+    pub(super) async fn prepare(location: &Location) -> Result<(Self, Vec<String>), Failure> {
+        if let Location::Path(path) = location.clone() {
+            spawn_blocking(move || raft_store::create_dir_durably(&path)).await??;
+        }
+        Self::open(location).await
+    }
+
     /// Opens a place, and returns the names in it.
-    async fn open(location: &Location) -> Result<(Self, Vec<String>), Failure> {
+    pub(super) async fn open(location: &Location) -> Result<(Self, Vec<String>), Failure> {
         match location.clone() {
             Location::Path(path) => {
                 let folder = Self::Directory(path);
@@ -75,7 +83,7 @@ impl Folder {
         }
     }
 
-    async fn names(&self) -> Result<Vec<String>, Failure> {
+    pub(super) async fn names(&self) -> Result<Vec<String>, Failure> {
         match self.clone() {
             Self::Directory(path) => {
                 let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into());
@@ -85,7 +93,7 @@ impl Folder {
         }
     }
 
-    async fn get(&self, name: &str) -> Result<Bytes, Failure> {
+    pub(super) async fn get(&self, name: &str) -> Result<Bytes, Failure> {
         match self {
             // One byte more shows a part that is too long.
             Self::Directory(path) => read_file(path.join(name), 0, PART_BYTES + 1).await,
@@ -94,19 +102,54 @@ impl Folder {
     }
 
     /// Creates a file durably. In a directory, it fails if the name is taken.
-    async fn create(self, name: String, bytes: Bytes) -> Result<(), Failure> {
+    pub(super) async fn create(self, name: String, bytes: Bytes) -> Result<(), Failure> {
         match self {
             Self::Directory(path) => Ok(spawn_blocking(move || create_file(&path, &name, &bytes)).await??),
             Self::S3(bucket) => bucket.put(&name, bytes).await,
         }
     }
 
+    /// Removes a file, unless another node has just done so.
+    pub(super) async fn remove(&self, name: &str) -> Result<(), Failure> {
+        match self {
+            Self::Directory(path) => match tokio::fs::remove_file(path.join(name)).await {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                removed => Ok(removed?),
+            },
+            Self::S3(bucket) => bucket.delete(name).await,
+        }
+    }
+
+    /// Returns the names of the folders in this one. A symbolic link is no folder.
+    pub(super) async fn folders(&self) -> Result<Vec<String>, Failure> {
+        let path = match self {
+            Self::Directory(path) => path.clone(),
+            Self::S3(bucket) => return bucket.folders().await,
+        };
+        let list = move || -> io::Result<Vec<String>> {
+            let mut names = Vec::new();
+            for entry in fs::read_dir(path)? {
+                let entry = entry?;
+                if entry.file_type()?.is_dir() {
+                    names.push(entry.file_name().to_string_lossy().into());
+                }
+            }
+            Ok(names)
+        };
+        Ok(spawn_blocking(list).await??)
+    }
+
+    pub(super) fn child(&self, name: &str) -> Self {
+        match self {
+            Self::Directory(path) => Self::Directory(path.join(name)),
+            Self::S3(bucket) => Self::S3(bucket.child(name).into()),
+        }
+    }
+
     async fn remove_parts(&self, is_garbage: impl Fn(&str) -> bool) -> Result<(), Failure> {
         for name in self.names().await? {
-            match self {
-                _ if !name.ends_with(".part") || !is_garbage(&name) => {}
-                Self::Directory(path) => tokio::fs::remove_file(path.join(name)).await?,
-                Self::S3(bucket) => bucket.delete(&name).await?,
+            if name.ends_with(".part") && is_garbage(&name) {
+                self.remove(&name).await?;
             }
         }
         Ok(())
@@ -210,13 +253,7 @@ enum Target {
 impl Sink {
     /// Prepares a place that has no complete backup.
     pub async fn create(location: &Location) -> Result<Self, Error> {
-        let prepare = async {
-            if let Location::Path(path) = location.clone() {
-                spawn_blocking(move || raft_store::create_dir_durably(&path)).await??;
-            }
-            Folder::open(location).await
-        };
-        let (folder, names) = prepare.await.map_err(failed("write to", location))?;
+        let (folder, names) = Folder::prepare(location).await.map_err(failed("write to", location))?;
         if names.iter().any(|name| name == COMPLETE) {
             return Err(Error::Exists(location.to_string()));
         }

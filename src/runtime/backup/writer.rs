@@ -23,6 +23,7 @@ use super::{
     error::{Error, blocking},
     frame::{Codec, END_MARK, Key, Kind},
     manifest::{Head, Manifest, Section},
+    pace::Work,
     reader::{Backup, MAX_CHAIN_BACKUPS},
     storage::Sink,
 };
@@ -85,7 +86,7 @@ impl Writer {
 
     /// Has the backup carry the settings of its cluster.
     pub(crate) fn with_settings(self, settings: &ClusterSettings) -> Self {
-        Self { settings: serde_json::json!(settings.document()).to_string(), ..self }
+        Self { settings: serde_json::json!(settings.for_backup()).to_string(), ..self }
     }
 
     /// Checks that a cluster can make an increment of `base`.
@@ -119,6 +120,11 @@ impl Writer {
     /// Returns the size of the backup so far, bytes.
     pub fn bytes(&self) -> u64 {
         self.sink.length()
+    }
+
+    /// Returns how much of the base was read since the last call.
+    pub(crate) fn take_work(&mut self) -> Work {
+        self.base.as_mut().map(Backup::take_work).unwrap_or_default()
     }
 
     /// Begins the next shard in ring order.

@@ -21,6 +21,10 @@ use tokio::{
 };
 
 use super::{Error, Launcher, POLL_INTERVAL, Process, Report, Spec, bootstrap::is_bootstrapped, spec::tail};
+use crate::runtime::{
+    backup::{self, Destination, Key},
+    clock::Clock,
+};
 
 /// Time after which a node that is not ready yet is reported. It keeps running, as reading a large log takes
 /// long.
@@ -167,7 +171,21 @@ impl Launcher {
         let lock = self.lock_start(report).await?;
         self.check_migrated()?;
         self.wait_for_ending_nodes(report).await?;
+        let refused = |error| Error::Failed(format!("{}: backup: {error}", self.display_path.display()));
+        Box::pin(self.try_destination()).await.map_err(refused)?;
         Ok(lock)
+    }
+
+    /// Tries the schedule of a new cluster. An existing cluster must start while its destination is away.
+    async fn try_destination(&self) -> Result<(), backup::Error> {
+        if let Some(schedule) = &self.config.cluster.backup_schedule
+            && !self.is_restoring()
+            && !is_bootstrapped(&self.config, &self.initial_coordinators)
+        {
+            schedule.policy.key_file.as_ref().map(|file| Key::read(file.as_ref())).transpose()?;
+            Destination::create(&schedule.policy.to.parse()?).await?.probe(Clock::system().now()).await?;
+        }
+        Ok(())
     }
 
     /// Waits for the nodes that were killed and have not ended yet: they still hold their ports and their
@@ -197,7 +215,7 @@ impl Launcher {
             _ => "another process".to_owned(),
         };
         Error::Failed(format!(
-            "another quoring up ({who}) supervises these nodes; stop it with ^C or quoring down before using \
+            "another quoring up ({who}) supervises these nodes; stop it with ^C or `quoring down` before using \
              --restart"
         ))
     }
@@ -290,6 +308,11 @@ impl Launcher {
                     in_force.retain(|name, _| {
                         name != "partitioner" || self.config.chosen.contains(&"partitioner")
                     });
+                    if let Ok(status) = Box::pin(self.probe(spec).backup_schedule()).await
+                        && let Some(line) = backup::unapplied_schedule(&self.config.cluster, status.schedule)
+                    {
+                        warn(&line);
+                    }
                     return self.config.cluster.overridden_by(&in_force).iter().for_each(|line| warn(line));
                 }
                 Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
@@ -320,7 +343,7 @@ impl Launcher {
             };
             if Instant::now() >= deadline {
                 return Err(Error::Failed(format!(
-                    "still waiting after {} s: {lacking}; the nodes are left running, see quoring status",
+                    "still waiting after {} s: {lacking}; the nodes are left running, see `quoring status`",
                     READY_TIMEOUT.as_secs()
                 )));
             }

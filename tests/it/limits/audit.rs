@@ -153,6 +153,7 @@ async fn every_change(node: Http, lease: &str) -> Vec<Call> {
             "/txn" => json!({ "then": [{ "op": "delete", "key": "k" }] }),
             "/message" => json!({ "type": "DELETE", "key": "k" }),
             "/auth/tokens" => json!({ "name": "new", "rights": [] }),
+            "/backups/schedule" => json!({ "to": "file:///dev/null/backup", "every": "1h", "keep": "1d" }),
             "/backups" => json!({ "to": "file:///dev/null/backup" }),
             "/cluster/recover" => json!({ "give_up": [] }),
             _ => json!({}),

@@ -279,6 +279,7 @@ async fn dry_run_every_operation(node: Http, worker: &str, joining: &str) {
         let body = match template.as_str() {
             "/plan" => json!({ "split": [1] }),
             "/cluster/settings" => json!({ "replication": 2 }),
+            "/backups/schedule" => json!({ "to": "file:///dev/null/backup", "every": "1h", "keep": "1d" }),
             "/backups" => json!({ "to": "file:///dev/null/backup" }),
             "/auth/tokens" => json!({ "name": "other", "rights": [] }),
             _ => json!({}),

@@ -78,6 +78,16 @@ impl Bucket {
         list(&self.plain, &self.prefix).await
     }
 
+    /// Returns the names of the prefixes directly under this one.
+    pub(super) async fn folders(&self) -> Result<Vec<String>, Failure> {
+        let prefixes = self.plain.list_with_delimiter(Some(&self.prefix)).await?.common_prefixes;
+        Ok(prefixes.iter().filter_map(|prefix| Some(prefix.filename()?.to_owned())).collect())
+    }
+
+    pub(super) fn child(&self, name: &str) -> Self {
+        Self { prefix: self.path(name), ..self.clone() }
+    }
+
     pub(super) async fn get(&self, name: &str) -> Result<Bytes, Failure> {
         let get = |tries| async move {
             let mut options = GetOptions::default();

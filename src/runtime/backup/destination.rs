@@ -1,0 +1,228 @@
+//! The destination of a schedule: a directory or a prefix in S3, with one folder for each backup.
+//!
+//! Other clusters and people may keep files there. A cluster touches only folders that have its own [`Name`],
+//! and in them only the files that a backup consists of.
+
+use std::{cmp::Reverse, fs::File, sync::Arc};
+
+use futures_util::future::try_join_all;
+use quoring_api::{bodies::backups::BackupSchedule, command::Timestamp, ids::ClusterId};
+use quoring_core::{
+    config::{BackupPolicy, ClusterSettings},
+    coordinator::backups::chains::{Catalog, Name, Stage},
+};
+use raft_store::random;
+
+use super::{
+    error::{Error, Failure},
+    location::Location,
+    storage::{CLAIM, COMPLETE, Folder, failed},
+};
+use crate::runtime::tasks::spawn_blocking;
+
+/// The file that a scheduled backup gets once it has been read back.
+const VERIFIED: &str = "verified";
+
+/// The content of the files that mean something only by their names.
+const NOTE: &str = "Written by a backup schedule of Quoring.\n";
+
+/// The beginning of the name of a probe. The time and a random number follow.
+const PROBE_PREFIX: &str = ".quoring-probe-";
+
+/// The age at which a probe is taken for that of a killed node, in milliseconds.
+const PROBE_TTL_MS: u64 = 600_000;
+
+/// The most backups whose files one listing looks at.
+const MAX_INSPECTED_BACKUPS: usize = 32;
+
+/// The most files that are removed at once.
+const MAX_REMOVALS_IN_FLIGHT: usize = 8;
+
+/// Returns a policy whose paths do not depend on the working directory.
+pub(crate) fn absolute(mut policy: BackupPolicy) -> BackupPolicy {
+    policy.to = policy.to.parse::<Location>().map_or(policy.to, |to| to.to_string());
+    policy.key_file = policy
+        .key_file
+        .map(|file| std::path::absolute(&file).map_or(file, |path| path.display().to_string()));
+    policy
+}
+
+/// Returns a warning if a `cluster.toml` has another schedule than its running cluster.
+pub(crate) fn unapplied_schedule(file: &ClusterSettings, in_force: Option<BackupSchedule>) -> Option<String> {
+    let wanted = absolute(file.backup_schedule.clone()?.policy).document();
+    let has = if in_force.is_some() { "another schedule" } else { "no schedule, and takes no backups" };
+    (in_force != Some(wanted)).then(|| {
+        format!("[backup] has no effect: the cluster has {has}; set it with quoring backup schedule")
+    })
+}
+
+/// Returns the scheduled backups of all clusters in a destination, the newest first. Some may be unfinished.
+pub(crate) async fn scheduled_backups(location: &Location) -> Result<Vec<(Name, Location)>, Error> {
+    let (mut names, url) = (Destination::open(location).await?.backups().await?, location.to_string());
+    names.sort_unstable_by_key(|name| Reverse(name.begun));
+    names.into_iter().map(|name| Ok((name, name.within(&url).parse()?))).collect()
+}
+
+/// Records in a backup's folder that the backup was read back.
+pub(crate) async fn mark_verified(backup: &Location) -> Result<(), Error> {
+    let mark = async { Folder::open(backup).await?.0.create(VERIFIED.into(), NOTE.into()).await };
+    mark.await.map_err(failed("write to", backup))
+}
+
+/// An opened destination; cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Destination {
+    location: Location,
+    folder: Folder,
+    /// The markers and probes that it had when it was opened.
+    hidden: Arc<[String]>,
+}
+
+fn marker(cluster: ClusterId) -> String {
+    format!(".quoring-{:08x}", Name::tag(cluster))
+}
+
+fn is_of_backup(file: &str) -> bool {
+    let is_numbers =
+        |text: &str| text.len() >= 16 && text.bytes().all(|it| it.is_ascii_hexdigit() || it == b'-');
+    let stem = file.strip_suffix(".part").or(file.strip_suffix(".draft")).or(file.strip_prefix(CLAIM));
+    file == VERIFIED || stem.is_some_and(is_numbers)
+}
+
+impl Destination {
+    fn new(location: &Location, (folder, mut names): (Folder, Vec<String>)) -> Self {
+        names.retain(|name| name.starts_with(".quoring-"));
+        Self { location: location.clone(), folder, hidden: names.into() }
+    }
+
+    pub(crate) async fn open(location: &Location) -> Result<Self, Error> {
+        Ok(Self::new(location, Folder::open(location).await.map_err(failed("read", location))?))
+    }
+
+    /// Opens a destination, and creates it if it is a missing directory.
+    pub(crate) async fn create(location: &Location) -> Result<Self, Error> {
+        let opened = Folder::prepare(location).await.map_err(failed("write to", location))?;
+        if opened.1.iter().any(|name| name == "LOCK") {
+            return Err(Error::Invalid(format!(
+                "{location} holds a database; name a directory on another disk"
+            )));
+        }
+        Ok(Self::new(location, opened))
+    }
+
+    pub(crate) fn is_directory(&self) -> bool {
+        matches!(self.folder, Folder::Directory(_))
+    }
+
+    /// Leaves a file in a directory by which the cluster knows it again.
+    pub(crate) async fn mark(&self, cluster: ClusterId) -> Result<(), Error> {
+        if self.check_mark(cluster).is_err()
+            && let Err(error) = self.folder.clone().create(marker(cluster), NOTE.into()).await
+            && self.folder.get(&marker(cluster)).await.is_err()
+        {
+            return Err(failed("write to", &self.location)(error));
+        }
+        Ok(())
+    }
+
+    /// Fails if this is not the marked directory. Backups to an empty mount point would fill the node's own
+    /// disk, and be lost with it.
+    pub(crate) fn check_mark(&self, cluster: ClusterId) -> Result<(), Error> {
+        let (location, marker) = (&self.location, marker(cluster));
+        if !self.is_directory() || self.hidden.contains(&marker) {
+            return Ok(());
+        }
+        Err(Error::Storage(format!(
+            "{location} lacks the file {marker}, so it is not mounted, or was emptied"
+        )))
+    }
+
+    /// Writes a small file, and returns its name.
+    pub(crate) async fn write_probe(&self, now: Timestamp) -> Result<String, Error> {
+        let name = format!("{PROBE_PREFIX}{}-{:08x}", now.0, random::value::<u32>());
+        self.folder
+            .clone()
+            .create(name.clone(), NOTE.into())
+            .await
+            .map_err(failed("write to", &self.location))?;
+        Ok(name)
+    }
+
+    pub(crate) async fn read_probe(&self, name: &str) -> Result<(), Error> {
+        self.folder.get(name).await.map(drop).map_err(failed("read", &self.location))
+    }
+
+    pub(crate) async fn remove_probe(&self, name: &str) -> Result<(), Error> {
+        self.folder.remove(name).await.map_err(failed("delete from", &self.location))
+    }
+
+    /// Checks that this process can write, read and remove a file. Removes the probes of killed nodes, too.
+    pub(crate) async fn probe(&self, now: Timestamp) -> Result<(), Error> {
+        for name in self.hidden.iter() {
+            let written_ms =
+                name.strip_prefix(PROBE_PREFIX).and_then(|rest| rest.split_once('-')?.0.parse().ok());
+            if written_ms.is_some_and(|written_ms| now.0.abs_diff(written_ms) > PROBE_TTL_MS) {
+                // It may belong to another user.
+                let _ = self.remove_probe(name).await;
+            }
+        }
+        let name = self.write_probe(now).await?;
+        self.read_probe(&name).await.and(self.remove_probe(&name).await)
+    }
+
+    async fn backups(&self) -> Result<Vec<Name>, Error> {
+        let folders = self.folder.folders().await.map_err(failed("read", &self.location))?;
+        Ok(folders.iter().filter_map(|folder| Name::parse(folder)).collect())
+    }
+
+    /// Lists a cluster's backups. Each run removes the leftovers of the run before it, so the folders before
+    /// the two newest verified backups are taken as verified. Any other leftover expires with its chain.
+    pub(crate) async fn catalog(&self, cluster: ClusterId) -> Result<Catalog, Error> {
+        let (mut names, mut catalog, mut verified) = (self.backups().await?, Catalog::default(), 0);
+        names.retain(|name| name.is_of(cluster));
+        names.sort_unstable();
+        for (count, name) in names.into_iter().rev().enumerate() {
+            let is_recent = verified < 2 && count < MAX_INSPECTED_BACKUPS;
+            let stage = if is_recent { self.stage(name).await? } else { Stage::Verified };
+            verified += usize::from(stage == Stage::Verified);
+            catalog.insert(name, stage);
+        }
+        Ok(catalog)
+    }
+
+    async fn stage(&self, name: Name) -> Result<Stage, Error> {
+        let files = self.folder.child(&name.to_string()).names().await;
+        let files = files.map_err(failed(&format!("read {name} in"), &self.location))?;
+        Ok(match [COMPLETE, VERIFIED].map(|wanted| files.iter().any(|file| file == wanted)) {
+            [false, _] => Stage::Partial,
+            [true, false] => Stage::Complete,
+            [true, true] => Stage::Verified,
+        })
+    }
+
+    pub(crate) async fn remove(&self, name: Name) -> Result<(), Error> {
+        let removed = remove_backup(&self.folder.child(&name.to_string())).await;
+        removed.map_err(failed(&format!("delete {name} from"), &self.location))
+    }
+}
+
+/// Removes `complete` first, and durably, so that no crash leaves a part of a backup that looks whole.
+async fn remove_backup(folder: &Folder) -> Result<(), Failure> {
+    let mut files = folder.names().await?;
+    if files.iter().any(|file| file == COMPLETE) {
+        folder.remove(COMPLETE).await?;
+        if let Folder::Directory(path) = folder.clone() {
+            spawn_blocking(move || File::open(path)?.sync_all()).await??;
+        }
+    }
+    files.retain(|file| is_of_backup(file));
+    for some in files.chunks(MAX_REMOVALS_IN_FLIGHT) {
+        let removals: Vec<_> = some.iter().map(|file| folder.remove(file)).collect();
+        try_join_all(removals).await?;
+    }
+    if let Folder::Directory(path) = folder {
+        // A folder stays if somebody has put a file into it.
+        let _ = tokio::fs::remove_dir(path).await;
+    }
+    Ok(())
+}
