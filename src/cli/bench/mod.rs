@@ -8,21 +8,31 @@ mod tests;
 use std::{
     env, fs,
     io::{self, IsTerminal as _, Write as _},
+    path::Path,
     thread,
 };
 
 pub(super) use self::args::Bench;
 use self::report::Report;
 use super::exit::{Failure, print_line};
-use crate::tools::{
-    bench::{self, BenchPlan, Processes, Progress, Target},
-    launcher::{self, Launcher},
+use crate::{
+    runtime::key_files,
+    tools::{
+        bench::{self, BenchPlan, Processes, Progress, Target},
+        launcher::{self, Launcher},
+    },
 };
 
 impl Bench {
     pub(super) fn run(self) -> Result<(), Failure> {
         let cpus = thread::available_parallelism().map_or(1, usize::from);
         let plan = self.plan(cpus, env::var("QUORING_SERVER").ok())?;
+        let unwritable = |path: &Path, error: io::Error| {
+            Failure::Failed(format!("cannot write {}: {error}", path.display()))
+        };
+        if let Some(path) = &self.json {
+            key_files::refuse(path).map_err(|error| unwritable(path, error))?;
+        }
         let servers = self.processes(&plan)?;
         let shown = io::stderr().is_terminal();
         let mut on_progress = |progress: Progress<'_>| {
@@ -36,8 +46,7 @@ impl Bench {
         if let Some(path) = &self.json {
             let mut json = serde_json::to_vec_pretty(&report).expect("texts and finite numbers");
             json.push(b'\n');
-            fs::write(path, json)
-                .map_err(|error| Failure::Failed(format!("cannot write {}: {error}", path.display())))?;
+            fs::write(path, json).map_err(|error| unwritable(path, error))?;
         }
         print_line(&report.text())?;
         report.failure_reason().map_or(Ok(()), |why| Err(Failure::Failed(why)))

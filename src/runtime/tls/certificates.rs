@@ -1,9 +1,11 @@
 //! Makes certificates, for clusters without an authority of their own.
 
 use std::{
-    fs, io,
+    fs::{self, Permissions},
+    io,
     net::IpAddr,
-    path::Path,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown},
+    path::{Path, PathBuf},
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -12,7 +14,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SanType, date_time_ymd,
 };
-use zeroize::Zeroize as _;
+use zeroize::{Zeroize as _, Zeroizing};
 
 use super::expiry::end_of;
 use crate::runtime::{
@@ -22,6 +24,9 @@ use crate::runtime::{
 
 /// Time before its making from which on a certificate is valid, as clocks differ.
 const BACKDATED: Duration = Duration::from_secs(3600);
+
+/// The bit of a mode that lets the group read a file.
+const GROUP_READS: u32 = 0o040;
 
 /// A certificate and its private key (ECDSA on the curve P-256), in PEM format.
 pub struct Issued {
@@ -38,21 +43,29 @@ impl Drop for Issued {
 
 impl Issued {
     /// Writes both to `DIR/NAME.pem` and `DIR/NAME.key`, which only this user can read. Fails if one of them
-    /// exists, unless they are to be replaced; then each is the old one or the new one at any time.
+    /// exists, unless they are to be replaced; then each is the old one or the new one at any time, and the
+    /// old ones are kept in `DIR/previous`.
     pub fn write(&self, dir: &Path, name: &str, replace: bool) -> io::Result<()> {
         fs::create_dir_all(dir)?;
-        let files = [("key", &self.key, Readers::Owner), ("pem", &self.certificate, Readers::All)];
-        let path = |extension: &str| dir.join(format!("{name}.{extension}"));
-        if let Some((extension, ..)) =
-            files.iter().find(|(extension, ..)| !replace && path(extension).exists())
-        {
-            let why = format!("{} exists already", path(extension).display());
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
+        if !replace {
+            Self::check_vacant(dir, name)?;
         }
-        for (extension, text, readers) in files {
-            durable::replace(&path(extension), text, readers)?;
+        replace_files(
+            dir,
+            name,
+            &[("pem", &self.certificate, Readers::All), ("key", &self.key, Readers::Owner)],
+        )
+    }
+
+    /// Fails if one of the two files exists.
+    pub(crate) fn check_vacant(dir: &Path, name: &str) -> io::Result<()> {
+        match pair(dir, name).iter().find(|path| path.exists()) {
+            Some(path) => Err(io::Error::new(
+                io::ErrorKind::AlreadyExists,
+                format!("{} exists already", path.display()),
+            )),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// Reads what [`Issued::write`] has written.
@@ -77,15 +90,55 @@ impl Issued {
     }
 }
 
+fn pair(dir: &Path, name: &str) -> [PathBuf; 2] {
+    ["key", "pem"].map(|extension| dir.join(format!("{name}.{extension}")))
+}
+
+/// Replaces `DIR/NAME.EXTENSION` for each extension, in order. Nothing is replaced before the old files are
+/// saved and all new ones are written, so a full disk leaves a certificate with its key.
+pub(super) fn replace_files(dir: &Path, name: &str, files: &[(&str, &str, Readers)]) -> io::Result<()> {
+    keep_previous(dir, name)?;
+    let mut drafts = Vec::new();
+    for (extension, text, readers) in files {
+        let [path, draft] = ["", ".next"].map(|suffix| dir.join(format!("{name}.{extension}{suffix}")));
+        let file = durable::replace(&draft, text, *readers)?;
+        // A node that runs as another user must still read what root has renewed.
+        if let Ok(old) = path.metadata()
+            && fchown(&file, Some(old.uid()), Some(old.gid())).is_ok()
+        {
+            // Some file systems have no modes.
+            let _ =
+                file.set_permissions(Permissions::from_mode(old.mode() & (*readers as u32 | GROUP_READS)));
+        }
+        drafts.push((draft, path));
+    }
+    drafts.iter().try_for_each(|(draft, path)| durable::rename(draft, path))
+}
+
+/// Copies a certificate and its key to `DIR/previous/NAME.NUMBER.*`. No command can know whether a machine
+/// still needs them, so only people delete them.
+fn keep_previous(dir: &Path, name: &str) -> io::Result<()> {
+    let previous = dir.join("previous");
+    let mut numbered = (1_u64..).map(|number| pair(&previous, &format!("{name}.{number}")));
+    let copies = numbered.find(|copies| !copies.iter().any(|copy| copy.exists())).expect("a number is free");
+    for (path, copy) in pair(dir, name).iter().zip(copies).filter(|(path, _)| path.exists()) {
+        if !path.is_file() {
+            return Err(io::Error::other(format!("{} is not a regular file", path.display())));
+        }
+        fs::create_dir_all(&previous)?;
+        durable::sync_parent(&previous)?;
+        durable::replace(&copy, &Zeroizing::new(fs::read(path)?)[..], Readers::Owner)?;
+    }
+    Ok(())
+}
+
 /// An authority that signs certificates.
 pub struct Authority(Issuer<'static, KeyPair>);
 
 impl Authority {
     /// Makes an authority with this name.
     pub fn create(name: &str, valid: Duration) -> Result<Issued, rcgen::Error> {
-        let mut params = params(name, valid)?;
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let params = authority_params(name, valid)?;
         let key = new_key()?;
         Ok(Issued { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
     }
@@ -113,6 +166,20 @@ impl Authority {
         self.issue(params(name, valid)?, &[ExtendedKeyUsagePurpose::ClientAuth])
     }
 
+    /// Vouches for the authority with this name that succeeds this one. Returns the cross certificate.
+    pub(super) fn cross_sign(
+        &self,
+        name: &str,
+        new: &Issued,
+        valid: Duration,
+    ) -> Result<String, rcgen::Error> {
+        let mut params = authority_params(name, valid)?;
+        params.use_authority_key_identifier_extension = true;
+        // The default follows from the key, so the new authority has it already, under the same issuer name.
+        params.serial_number = Some(rand::random::<u64>().into());
+        Ok(params.signed_by(&KeyPair::from_pem(&new.key)?, &self.0)?.pem())
+    }
+
     fn issue(
         &self,
         mut params: CertificateParams,
@@ -124,6 +191,14 @@ impl Authority {
         let key = new_key()?;
         Ok(Issued { certificate: params.signed_by(&key, &self.0)?.pem(), key: key.serialize_pem() })
     }
+}
+
+fn authority_params(name: &str, valid: Duration) -> Result<CertificateParams, rcgen::Error> {
+    let mut params = params(name, valid)?;
+    // The cross certificates of later rotations come below it.
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    Ok(params)
 }
 
 fn params(name: &str, valid: Duration) -> Result<CertificateParams, rcgen::Error> {

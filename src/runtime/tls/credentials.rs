@@ -41,6 +41,8 @@ pub(super) struct Credentials {
     pub(super) expiring_authority: Option<String>,
     /// Of the files' content.
     pub(super) digest: [u128; 3],
+    pub(super) chain: Vec<CertificateDer<'static>>,
+    pub(super) authorities: Vec<CertificateDer<'static>>,
 }
 
 /// The content of a node's files.
@@ -79,7 +81,9 @@ impl Credentials {
             let expired =
                 expired.map(|end| format!(" (the intermediate authority {} has expired)", end.subject));
             let (name, why) = (name.to_str(), describe(&error) + &expired.unwrap_or_default());
-            invalid(&settings.cert, format!("is no certificate for this node, {name}: {why}"))
+            // Either file may be the wrong one.
+            let ca = settings.ca.display();
+            invalid(&settings.cert, format!("is no certificate for this node, {name}, by {ca}: {why}"))
         })?;
         // A node shows its certificate to others as their client, too.
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
@@ -90,7 +94,8 @@ impl Credentials {
             invalid(&settings.cert, why)
         })?;
         let unfit = |error| pem::unfit(&settings.cert, &settings.key, &error);
-        let end = end_of_chain(&chain, &certificates(&settings.ca, &files.ca)?, &provider);
+        let authorities = certificates(&settings.ca, &files.ca)?;
+        let end = end_of_chain(&chain, &authorities);
 
         let server = |auth, protocols: &[&[u8]]| -> Result<_, rustls::Error> {
             let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
@@ -120,6 +125,8 @@ impl Credentials {
                 .filter(|end| Some(end) != end_of(&chain[0]).as_ref())
                 .map(|end| end.subject),
             digest: files.digest(),
+            chain,
+            authorities,
         })
     }
 

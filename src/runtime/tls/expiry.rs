@@ -3,11 +3,11 @@
 
 use std::{sync::Arc, time::Duration};
 
+use quoring_client::tls::provider;
 use rustls::{
     RootCertStore,
-    crypto::CryptoProvider,
     pki_types::{CertificateDer, UnixTime},
-    server::WebPkiClientVerifier,
+    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
 };
 use x509_parser::parse_x509_certificate;
 
@@ -31,7 +31,6 @@ pub(super) fn end_of(certificate: &CertificateDer<'_>) -> Option<End> {
 pub(super) fn end_of_chain(
     chain: &[CertificateDer<'static>],
     authorities: &[CertificateDer<'static>],
-    provider: &Arc<CryptoProvider>,
 ) -> Option<End> {
     let is_root = |certificate: &CertificateDer<'_>| {
         parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| parsed.subject() == parsed.issuer())
@@ -42,10 +41,7 @@ pub(super) fn end_of_chain(
     let (own, others) = chain.split_first()?;
     let ends: Vec<End> = chain.iter().filter_map(end_of).collect();
     let by_authority = |authority: &CertificateDer<'static>| {
-        let mut roots = RootCertStore::empty();
-        roots.add(authority.clone()).ok()?;
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build().ok()?;
+        let verifier = verifier_of(authority)?;
         let holds = |end: &&End| {
             let at = UnixTime::since_unix_epoch(Duration::from_secs(end.at.try_into().unwrap_or(0)));
             verifier.verify_client_cert(own, others, at).is_ok()
@@ -57,4 +53,11 @@ pub(super) fn end_of_chain(
     [roots, middles]
         .iter()
         .find_map(|anchors| anchors.iter().filter_map(by_authority).max_by_key(|end| end.at))
+}
+
+/// Returns a verifier that trusts only this authority.
+pub(super) fn verifier_of(authority: &CertificateDer<'_>) -> Option<Arc<dyn ClientCertVerifier>> {
+    let mut roots = RootCertStore::empty();
+    roots.add(authority.clone()).ok()?;
+    WebPkiClientVerifier::builder_with_provider(roots.into(), provider()).build().ok()
 }

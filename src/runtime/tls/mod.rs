@@ -10,8 +10,10 @@
 
 mod certificates;
 mod credentials;
+mod directory;
 mod expiry;
 mod handshakes;
+mod in_use;
 mod names;
 mod secret;
 mod secret_file;
@@ -26,8 +28,13 @@ use quoring_client::tls::error;
 pub use quoring_client::tls::{ClientFiles, Error, client_config, error::explain};
 pub(crate) use quoring_client::tls::{error::explain_distrust, pem::read_bundle, provider};
 use quoring_core::config::{self, Address, TlsMode};
-use rustls::{HandshakeKind, pki_types::UnixTime, server::Acceptor};
-use tokio::{net::TcpStream, sync::watch, time::timeout};
+use rustls::{AlertDescription, CertificateError, HandshakeKind, pki_types::UnixTime, server::Acceptor};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    sync::watch,
+    time::timeout,
+};
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 pub use self::{
@@ -41,7 +48,13 @@ pub use self::{
 use self::{
     credentials::{Credentials, Files},
     handshakes::Handshakes,
+    in_use::{Clients, authority_of, fingerprint},
     names::NODE_PROTOCOL,
+};
+pub(crate) use self::{
+    directory::{CertDirectory, Holder, Rotation},
+    in_use::AuthoritiesInUse,
+    secret::SecretDigests,
 };
 use crate::runtime::throttle::Throttle;
 
@@ -50,6 +63,9 @@ const HANDSHAKE_RECORD: u8 = 22;
 
 /// Longest time for a handshake, from the first byte on.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+const PEER_LACKS_TLS: &str = "that node has no TLS, and this node requires it; give that node a certificate, or \
+                              start this node with --tls-mode permissive";
 
 /// The TLS settings of a node, and the credentials that are in its files.
 #[derive(Debug)]
@@ -60,6 +76,7 @@ pub struct Tls {
     current: watch::Sender<Arc<Credentials>>,
     handshakes: Handshakes,
     refusals: Throttle,
+    clients: Clients,
 }
 
 /// Waits for the first byte of a connection, and leaves it unread.
@@ -94,6 +111,7 @@ impl Tls {
             current,
             handshakes: Handshakes::new(),
             refusals: Throttle::default(),
+            clients: Clients::default(),
         }))
     }
 
@@ -106,6 +124,32 @@ impl Tls {
             self.current.send_replace(Arc::new(Credentials::new(&files, &self.settings, &self.own)?));
         }
         Ok(is_news)
+    }
+
+    /// Returns whether a file is a pipe or a device, which cannot be read a second time.
+    pub(crate) fn has_pipe(&self) -> bool {
+        let config::Tls { cert, key, ca, .. } = &self.settings;
+        [cert, key, ca].iter().any(|path| path.exists() && !path.is_file())
+    }
+
+    /// Returns the CAs that the node and its connected clients depend on.
+    pub(crate) fn authorities_in_use(&self) -> AuthoritiesInUse {
+        let current = self.current.borrow().clone();
+        AuthoritiesInUse {
+            trusted: current.authorities.iter().map(fingerprint).collect(),
+            issuer: authority_of(&current.chain, &current.authorities),
+            clients: self.clients.by_authority(&current.authorities),
+        }
+    }
+
+    /// Returns a value that changes with the content of the files.
+    pub(crate) fn digest(&self) -> [u128; 3] {
+        self.current.borrow().digest
+    }
+
+    /// Returns the hosts that the node's certificate names.
+    pub(crate) fn hosts(&self) -> Vec<String> {
+        names::hosts_of(&self.current.borrow().chain[0])
     }
 
     /// Returns the subject of the authority that expires before the node's own certificate, if one does.
@@ -142,7 +186,7 @@ impl Tls {
         let begun = LazyConfigAcceptor::new(Acceptor::default(), RecordSocket::new(socket)).await?;
         let is_node =
             begun.client_hello().alpn().is_some_and(|mut names| names.any(|name| name == NODE_PROTOCOL));
-        let trust = Trust::now(&self.current);
+        let mut trust = Trust::now(&self.current);
         let current = trust.credentials();
         let config = if is_node { &current.for_nodes } else { &current.for_clients };
         let stream = TlsStream::from(self.handshakes.run(from, || begun.into_stream(config.clone())).await?);
@@ -156,6 +200,7 @@ impl Tls {
         Ok(if is_node {
             Accepted::Node(NodeStream::new(stream, trust))
         } else {
+            trust.listed = session.peer_certificates().and_then(|chain| self.clients.add(chain));
             Accepted::Client(stream, trust)
         })
     }
@@ -167,8 +212,41 @@ impl Tls {
         let connector = TlsConnector::from(trust.credentials().to_nodes.clone());
         match connector.connect(server_name(addr)?, RecordSocket::new(socket)).await {
             Ok(stream) => Ok(Some(NodeStream::new(stream.into(), trust))),
-            Err(error) if self.settings.mode == TlsMode::Permissive && error::is_plain(&error) => Ok(None),
+            Err(error) if error::is_plain(&error) => match self.settings.mode {
+                TlsMode::Permissive => Ok(None),
+                TlsMode::Required => Err(io::Error::new(error.kind(), PEER_LACKS_TLS)),
+            },
             Err(error) => Err(error),
+        }
+    }
+
+    /// Performs a handshake with a node, only to learn whether each side trusts the other's CA. Returns
+    /// `None` if that stays unknown.
+    pub(crate) async fn try_trust(&self, addr: &str, socket: TcpStream) -> Option<Result<(), String>> {
+        use rustls::Error::{AlertReceived, InvalidCertificate};
+
+        let error = match self.connect(addr, socket).await {
+            Err(error) => error,
+            Ok(stream) => {
+                // In TLS 1.3, the other side's refusal arrives after this side's handshake has ended.
+                let mut stream = stream?;
+                let _ = stream.shutdown().await;
+                match stream.read_u8().await {
+                    Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => error,
+                    _ => return Some(Ok(())),
+                }
+            }
+        };
+        let (cert, ca) = (self.settings.cert.display(), self.settings.ca.display());
+        // The signature is bad if two CAs have the same name.
+        match error::cause(&error)? {
+            InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
+                Some(Err(format!("{ca}: lacks the CA of the node at {addr}")))
+            }
+            AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => {
+                Some(Err(format!("{cert}: its CA is not in the CA file of the node at {addr}")))
+            }
+            _ => None,
         }
     }
 }

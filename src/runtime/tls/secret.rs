@@ -13,7 +13,7 @@
 //! the text to a node that announces [`READS_TEXT`], and the verbatim one to any other. A forged announcement
 //! gains nothing: both keys come from the secret, and the signatures cover it.
 
-use std::{io, sync::Arc};
+use std::{io, path::Path, sync::Arc};
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use quoring_api::text;
@@ -23,6 +23,7 @@ use quoring_client::tls::{
     provider,
 };
 use quoring_core::config::{self, TlsMode};
+use ring::digest::{SHA256, digest};
 use rustls::{
     AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig,
     SignatureScheme,
@@ -70,24 +71,19 @@ pub struct SharedSecret {
     as_caller: TlsAcceptor,
     as_callee: TlsConnector,
     handshakes: Handshakes,
+    digests: SecretDigests,
 }
 
 impl SharedSecret {
     /// Reads the file. The node proves its first secret, and accepts the proof of a second one, too.
     pub fn open(settings: &config::Secret) -> Result<Self, Error> {
         let path = &settings.file;
-        let unreadable = |error| invalid(path, format!("cannot be read: {error}"));
-        let content = text::read_bytes(path, MAX_SECRET_FILE_BYTES).map_err(unreadable)?;
-        // Random bytes are no text, and have only the verbatim reading.
-        let text = text::normalize(&content).ok().filter(|text| str::from_utf8(text).is_ok());
-        let (as_text, verbatim) = match (secrets(text.as_ref().unwrap_or(&content)), secrets(&content)) {
-            (Ok(as_text), Ok(verbatim)) => (as_text, verbatim),
-            (Ok(only), Err(_)) | (Err(_), Ok(only)) => (only.clone(), only),
-            (Err(why), Err(_)) => {
-                return Err(invalid(path, format!("{why}; openssl rand -hex 32 prints a good secret")));
-            }
-        };
-        Self::new(&as_text, &verbatim, settings.mode).map_err(|error| invalid(path, error.to_string()))
+        read(path, |as_text, verbatim| Self::new(as_text, verbatim, settings.mode))?
+            .map_err(|error| invalid(path, error.to_string()))
+    }
+
+    pub(crate) fn digests(&self) -> SecretDigests {
+        self.digests.clone()
     }
 
     fn new(as_text: &[&[u8]], verbatim: &[&[u8]], mode: TlsMode) -> Result<Self, rustls::Error> {
@@ -96,7 +92,7 @@ impl SharedSecret {
         };
         let keys = derive(as_text)?;
         let verbatim = if verbatim == as_text { keys.clone() } else { derive(verbatim)? };
-        Self::with_keys(&keys, &verbatim, mode)
+        Ok(Self { digests: SecretDigests::of(as_text), ..Self::with_keys(&keys, &verbatim, mode)? })
     }
 
     fn with_keys(
@@ -128,6 +124,7 @@ impl SharedSecret {
             as_caller: Arc::new(server).into(),
             as_callee: Arc::new(client).into(),
             handshakes: Handshakes::new(),
+            digests: SecretDigests::default(),
         })
     }
 
@@ -148,6 +145,44 @@ impl SharedSecret {
         let proving = self.handshakes.run(caller, || self.as_callee.connect(caller.into(), socket));
         Ok(proving.await.map_err(explain)?.into())
     }
+}
+
+/// Tells the secrets of a file apart, without the cost of deriving their keys. It never leaves the process.
+#[derive(Clone, Default)]
+pub(crate) struct SecretDigests(Vec<Vec<u8>>);
+
+impl SecretDigests {
+    /// Fails for the files for which [`SharedSecret::open`] fails.
+    pub(crate) fn read(path: &Path) -> Result<Self, Error> {
+        read(path, |as_text, _| Self::of(as_text))
+    }
+
+    fn of(secrets: &[&[u8]]) -> Self {
+        Self(secrets.iter().map(|secret| digest(&SHA256, secret).as_ref().to_vec()).collect())
+    }
+
+    /// Returns whether each of two nodes accepts the secret that the other one proves.
+    pub(crate) fn agree_with(&self, other: &Self) -> bool {
+        [(self, other), (other, self)]
+            .iter()
+            .all(|(from, to)| from.0.first().is_some_and(|own| to.0.contains(own)))
+    }
+}
+
+/// Lends out a file's secrets in both readings: as text, and verbatim.
+fn read<T>(path: &Path, take: impl FnOnce(&[&[u8]], &[&[u8]]) -> T) -> Result<T, Error> {
+    let unreadable = |error| invalid(path, format!("cannot be read: {error}"));
+    let content = text::read_bytes(path, MAX_SECRET_FILE_BYTES).map_err(unreadable)?;
+    // Random bytes are no text, and have only the verbatim reading.
+    let text = text::normalize(&content).ok().filter(|text| str::from_utf8(text).is_ok());
+    let (as_text, verbatim) = match (secrets(text.as_ref().unwrap_or(&content)), secrets(&content)) {
+        (Ok(as_text), Ok(verbatim)) => (as_text, verbatim),
+        (Ok(only), Err(_)) | (Err(_), Ok(only)) => (only.clone(), only),
+        (Err(why), Err(_)) => {
+            return Err(invalid(path, format!("{why}; openssl rand -hex 32 prints a good secret")));
+        }
+    };
+    Ok(take(&as_text, &verbatim))
 }
 
 fn derive_key(secret: &[u8]) -> Result<Arc<CertifiedKey>, rustls::Error> {

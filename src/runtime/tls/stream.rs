@@ -17,6 +17,7 @@ use tokio::{
 
 use super::{
     credentials::Credentials,
+    in_use::Chain,
     names::{HTTP2, server_name},
     socket::RecordSocket,
 };
@@ -42,13 +43,15 @@ pub fn is_http2(stream: &TlsStream) -> bool {
 pub struct Trust {
     credentials: Arc<Credentials>,
     later: watch::Receiver<Arc<Credentials>>,
+    /// Keeps a client in the list of those that are connected.
+    pub(super) listed: Option<Arc<Chain>>,
 }
 
 impl Trust {
     pub(super) fn now(current: &watch::Sender<Arc<Credentials>>) -> Self {
         let later = current.subscribe();
         let credentials = later.borrow().clone();
-        Self { credentials, later }
+        Self { credentials, later, listed: None }
     }
 
     pub(super) fn credentials(&self) -> &Credentials {
@@ -61,7 +64,9 @@ impl Trust {
     pub fn revoked(self, stream: &TlsStream) -> Option<BoxFuture<'static, ()>> {
         let chain = stream.get_ref().1.peer_certificates()?;
         let (chain, connected_at, mut later) = (chain.to_vec(), UnixTime::now(), self.later);
+        let listed = self.listed;
         Some(Box::pin(async move {
+            let _listed = listed;
             while later.changed().await.is_ok() {
                 if later.borrow().verify(&chain, connected_at).is_err() {
                     return;

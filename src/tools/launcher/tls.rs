@@ -6,7 +6,7 @@ use std::{path::Path, time::Duration};
 use quoring_core::config::{self, ClientAuth, TlsMode};
 
 use super::Error;
-use crate::runtime::tls::{Authority, ClientFiles, client_config};
+use crate::runtime::tls::{CertDirectory, ClientFiles, Holder, client_config};
 
 /// How long the certificates are valid: they are for trying.
 const VALID: Duration = Duration::from_secs(3650 * 24 * 3600);
@@ -29,16 +29,20 @@ pub(super) fn client(tls: &config::Tls) -> Result<rustls::ClientConfig, Error> {
     client_config(files).map_err(|error| Error::Failed(error.to_string()))
 }
 
-/// Makes an authority and a certificate for the nodes with this `data_dir`, and returns their settings.
+/// Makes a certificate for the nodes with this `data_dir`, and returns their settings. A CA that is there
+/// already signs it, because clients trust that CA.
 pub(super) fn make(data_dir: &Path, name: &str) -> Result<config::Tls, Error> {
-    let make = || -> Result<(), Box<dyn std::error::Error>> {
-        let dir = data_dir.join("tls");
-        let authority = Authority::create(name, VALID)?;
-        authority.write(&dir, "ca", true)?;
-        let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
-        let node = Authority::read(&authority)?.issue_node(&hosts, VALID)?;
-        Ok(node.write(&dir, "node", true)?)
+    let make = || {
+        let dir = CertDirectory::create(&data_dir.join("tls"))?;
+        // Another `up` may have held the directory first.
+        if existing(data_dir).is_some() {
+            return Ok(());
+        }
+        if !dir.can_sign() {
+            dir.add_authority(name, VALID)?;
+        }
+        dir.issue("node", Holder::Node(&["localhost", "127.0.0.1", "::1"].map(str::to_owned)), VALID)
     };
-    make().map_err(|error| Error::Failed(format!("cannot make certificates: {error}")))?;
+    make().map_err(|error| Error::Failed(format!("cannot make certificates: {error:#}")))?;
     Ok(settings(data_dir))
 }

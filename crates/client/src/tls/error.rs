@@ -57,7 +57,7 @@ pub fn describe(error: &rustls::Error) -> String {
         }
         // The signature is bad if two authorities have the same name.
         InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-            "no trusted authority has signed the certificate; use one of the ca, or add its authority there".into()
+            "no trusted authority has signed the certificate; add its CA to this side's CA file, or renew it".into()
         }
         _ if defect == Some(Defect::CaAsLeaf) => {
             "the certificate is that of an authority; use one that it has signed (quoring cert)".into()
@@ -75,7 +75,7 @@ pub fn describe(error: &rustls::Error) -> String {
             .into(),
         InvalidCertificate(CertificateError::BadEncoding) => "the certificate is malformed; make a new one".into(),
         AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => {
-            "the other side does not trust this side's certificate; use one of its ca".into()
+            "the other side does not trust this side's certificate; add its CA to the other side's CA file".into()
         }
         AlertReceived(AlertDescription::CertificateExpired) => {
             "this side's certificate has expired, or is not valid yet; renew it, or set the other side's clock".into()
