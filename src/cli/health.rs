@@ -13,7 +13,7 @@ use tokio::{
 use super::{
     data::{Connection, block_on, duration},
     exit::{Failure, print_line},
-    show,
+    hints, show,
 };
 use crate::cluster::diagnosis::kinds::{COORDINATORS_AT_RISK, SHARDS_AT_RISK};
 
@@ -38,8 +38,8 @@ const CANCEL_SOCKET: &str = "\0quoring-health-wait";
     quoring health --check caught-up --wait 5m     # after a restart")]
 pub(super) struct Health {
     /// What to check. caught-up: the node is ready, and has the writes that it missed while it was down.
-    /// safe-to-stop: each of its Raft groups has enough other running voters. linearizable: the node is
-    /// ready, and reaches a leader with a majority for every shard
+    /// safe-to-stop: each of its Raft groups has enough other running voters, and its files would let it
+    /// start again. linearizable: the node is ready, and reaches a leader with a majority for every shard
     #[arg(long, default_value = "ready", value_parser = ["ready", "caught-up", "safe-to-stop", "linearizable"])]
     check: String,
     /// Retry until the check passes, for at most this long
@@ -72,11 +72,17 @@ impl Health {
     async fn poll(&self) -> Result<(), Failure> {
         let start = Instant::now();
         loop {
-            // Without --server, a node may come up at either default port.
-            let client = self.connection.client()?;
+            // Without --server, the node may come up during the wait.
+            let client = match self.connection.client_for_check(&self.check) {
+                Err(Failure::Failed(_)) if start.elapsed() < self.wait => {
+                    sleep(HEALTH_POLL_INTERVAL).await;
+                    continue;
+                }
+                client => client?,
+            };
             match client.check_health(&self.check).await {
                 Ok(answer) => {
-                    print_line(answer.trim_end())?;
+                    print_line(&hints::complete(answer.trim_end()))?;
                     return print_findings(&client).await;
                 }
                 Err(error) if start.elapsed() >= self.wait => {

@@ -102,6 +102,11 @@ pub trait NodeInfo: Send + Sync + 'static {
     /// Returns whether the node's groups can do without it, or why not.
     fn safe_to_stop(&self) -> Result<(), String>;
 
+    /// Returns whether the node would start with its files as they are now, or why not.
+    fn can_restart(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Returns what would stop with this node although no waiting helps, each with its remedy.
     fn stop_warnings(&self) -> Vec<String> {
         Vec::new()
@@ -192,7 +197,7 @@ impl Gateway {
 
     /// See [`Surveyor::diagnose`].
     pub(super) async fn diagnose(&self) -> Result<Arc<Diagnosis>, Error> {
-        self.inspection()?.surveyor.diagnose().await
+        self.inspection()?.surveyor.diagnose(self.node.authenticator()).await
     }
 }
 

@@ -13,7 +13,10 @@ use quoring_core::config;
 use tokio::time::{Instant, sleep};
 
 use super::{identity, state::Node};
-use crate::cluster::rpc::auth::ReportUses;
+use crate::{
+    cluster::{diagnosis::words, rpc::auth::ReportUses},
+    runtime::shell::quote,
+};
 
 /// Interval between confirmations of the map. A node that missed the push of a revocation gets it this way.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,6 +45,13 @@ pub(super) fn check_config(config: &config::Node) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Refuses to start open to peers in a cluster that is known to require tokens.
+pub(super) fn check_peers(config: &config::Node, requires_tokens: Option<bool>) -> anyhow::Result<()> {
+    let is_safe = config.admits_only_proven_peers() || requires_tokens != Some(true);
+    anyhow::ensure!(is_safe, "{OPEN_TO_PEERS}; {IF_DISABLED}");
+    Ok(())
+}
+
 /// Prepares a node before it accepts connections. It writes a new secret for the local token, which is the
 /// way to the first root token, and back from a lost one.
 pub(super) fn start(node: &Node, config: &config::Node) -> anyhow::Result<()> {
@@ -49,12 +59,23 @@ pub(super) fn start(node: &Node, config: &config::Node) -> anyhow::Result<()> {
     if config.settings.auth && was_enabled == Some(false) {
         tracing::warn!("{STILL_OPEN}");
     }
+    check_peers(config, was_enabled)?;
     if !node.authenticator.authenticates_peers() {
-        anyhow::ensure!(was_enabled != Some(true), "{OPEN_TO_PEERS}; {IF_DISABLED}");
         return Ok(());
     }
     let Some(dir) = &config.dir else { return Ok(()) };
     let (path, secret) = (dir.join(LOCAL_TOKEN_FILE), node.authenticator.make_local_secret(config.listen));
+    // Only connections from loopback, or from the address that the node listens on, may use the token.
+    let host = match config.listen.is_unspecified() {
+        true => format!("127.0.0.1:{}", config.port),
+        false => config.advertise.to_string(),
+    };
+    let server =
+        words::url(host, config.tls.as_ref().is_some_and(|tls| tls.mode == config::TlsMode::Required));
+    let file = std::path::absolute(&path)?;
+    node.authenticator.local_options.get_or_init(|| {
+        format!("--server {} --token-file {}", quote(&server), quote(&file.to_string_lossy()))
+    });
     let write = || -> io::Result<()> {
         // An old file may have another mode. If it stays, the next step fails.
         let _ = fs::remove_file(&path);

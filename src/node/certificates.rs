@@ -7,7 +7,7 @@ use std::{
 
 use tokio::{signal::unix::Signal, time::sleep};
 
-use crate::runtime::{clock, tasks::spawn_blocking, throttle::Throttle, tls::Tls};
+use crate::runtime::{clock, tasks::detach, throttle::Throttle, tls::Tls};
 
 /// Interval between checks of the files; SIGHUP causes one at once.
 const FILES_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -18,7 +18,7 @@ const SECONDS_PER_DAY: i64 = 24 * 3600;
 const WARN_DAYS: i64 = 14;
 
 /// Takes over files that have changed, as long as the node runs.
-pub(super) async fn monitor(tls: Arc<Tls>, mut hangups: Signal) -> anyhow::Result<()> {
+pub(super) async fn monitor(tls: Arc<Tls>, mut hangups: Signal) {
     let errors = Throttle::default();
     loop {
         tokio::select! {
@@ -26,7 +26,8 @@ pub(super) async fn monitor(tls: Arc<Tls>, mut hangups: Signal) -> anyhow::Resul
             _ = hangups.recv() => {}
         }
         let reading = tls.clone();
-        match spawn_blocking(move || reading.reload()).await? {
+        let reloading = detach(move || if reading.has_pipe() { Ok(false) } else { reading.reload() });
+        match reloading.await.unwrap_or(Ok(false)) {
             Ok(true) => tracing::info!(days = days_left(&tls), "use the new TLS files"),
             Ok(false) => {}
             // Someone may be replacing one file after the other.

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The file with a worker's name, in its directory.
-const ID_FILE: &str = "id";
+pub(super) const ID_FILE: &str = "id";
 
 /// Number of letters in the name of a new worker.
 const ID_LETTERS: usize = 5;
@@ -66,6 +66,17 @@ pub(super) fn store_id(store: &Store) -> StoreId {
 pub(super) fn worker_id(dir: Option<&Path>, wanted: Option<&WorkerId>) -> anyhow::Result<WorkerId> {
     let new = || wanted.cloned().unwrap_or_else(new_worker_id);
     let Some(dir) = dir else { return Ok(new()) };
+    if let Some(known) = stored_worker_id(dir, wanted)? {
+        return Ok(known);
+    }
+    let (id, path) = (new(), dir.join(ID_FILE));
+    durable::replace(&path, format!("{id}\n"), Readers::All)
+        .with_context(|| format!("write {}", path.display()))?;
+    Ok(id)
+}
+
+/// Returns the worker's name in a directory, if it has one. Fails if another one is `wanted`.
+pub(super) fn stored_worker_id(dir: &Path, wanted: Option<&WorkerId>) -> anyhow::Result<Option<WorkerId>> {
     let path = dir.join(ID_FILE);
     match fs::read_to_string(&path) {
         Ok(text) => {
@@ -79,14 +90,9 @@ pub(super) fn worker_id(dir: Option<&Path>, wanted: Option<&WorkerId>) -> anyhow
                  an empty directory",
                 dir.display()
             );
-            Ok(known)
+            Ok(Some(known))
         }
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            let id = new();
-            durable::replace(&path, format!("{id}\n"), Readers::All)
-                .with_context(|| format!("write {}", path.display()))?;
-            Ok(id)
-        }
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
     }
 }

@@ -18,6 +18,8 @@ mod peers;
 mod recovery;
 mod restart;
 mod roles;
+mod start_check;
+pub(crate) mod start_files;
 mod state;
 mod storage;
 mod worker;
@@ -25,7 +27,7 @@ mod worker;
 use std::{
     future::pending,
     net::SocketAddr,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{Arc, OnceLock, atomic::Ordering},
     time::Duration,
 };
@@ -52,6 +54,7 @@ use self::{
     node_info::LocalNode,
     peers::{dns, foreign::ForeignCheck, rollback},
     roles::Roles,
+    start_files::{Reconfigure, StartFiles},
     state::Node,
     storage::{corruption, custody, descriptors::Descriptors, maintenance, replacement},
     worker::state::Worker,
@@ -68,6 +71,7 @@ use crate::{
     runtime::{
         authenticator::Authenticator,
         clock::Clock,
+        key_files,
         memory::budgets,
         metrics::latency,
         tasks::{Tasks, spawn_blocking},
@@ -118,13 +122,16 @@ pub(crate) struct Extras {
     pub(crate) chosen_settings: Vec<&'static str>,
     /// The options of a new cluster.
     pub(crate) options: config::ClusterOptions,
+    /// `None` if the next start gets the same settings.
+    pub(crate) reconfigure: Option<Reconfigure>,
+    pub(crate) log_file: Option<PathBuf>,
 }
 
 /// Runs a node until it fails or is ordered to stop. `Ok` means a graceful stop. A second order ends the
 /// `stop_delay` early. The channel is closed once the shutdown has begun.
 pub(crate) async fn run_node(
     config: config::Node,
-    extras: Extras,
+    mut extras: Extras,
     mut stop_orders: mpsc::Receiver<()>,
 ) -> anyhow::Result<()> {
     let memory = quoring_api::units::display_size_bytes(budgets::init(None));
@@ -152,10 +159,13 @@ pub(crate) async fn run_node(
         Some(worker) => identity::worker_id(config.dir.as_deref(), worker.id.as_ref())?.to_string(),
         None => format!("coordinator-{}", config.port),
     };
+    let files =
+        StartFiles::new(&config, &name, secret.as_ref(), extras.reconfigure.take(), extras.log_file.take());
     let transport = Transport::Tcp { tls: tls.clone(), secret };
     let roles = build(config.clone(), &extras, store, &name, transport, Clock::system(), tasks)?;
     let node = &roles.node;
     auth::start(node, &config)?;
+    files.monitor(node);
     let events = config.dir.as_deref().map(|dir| Arc::new(EventFile::open(dir, node.events.clone())));
     events::own::record_start(node, &name);
     let monitor = Monitor::new(config.clone(), tls.clone(), prometheus.clone());
@@ -231,6 +241,7 @@ fn open_audit_log(
     tasks: &Tasks,
 ) -> anyhow::Result<Option<http::AuditLog>> {
     let (Some(path), Some(mut hangups)) = (&config.audit, hangups) else { return Ok(None) };
+    key_files::refuse(path).with_context(|| format!("cannot write the audit log {}", path.display()))?;
     let log = http::AuditLog::open(path, config.dir.as_deref(), config.advertise.to_string()).with_context(
         || format!("the audit log {} must be a writable file in an existing directory", path.display()),
     )?;
@@ -280,6 +291,10 @@ fn check_settings(config: &config::Node, extras: &Extras, store: &Store) -> anyh
     SUPPORTED.check(map.settings.version).with_context(refused)?;
     if config.coordinator.is_some() {
         let own = config::ClusterSettings::from_stored(&config.settings, &extras.options);
+        let schedule = map.all_settings().backup_schedule.as_ref().map(|it| it.policy.document());
+        if let Some(warning) = crate::runtime::backup::unapplied_schedule(&own, schedule) {
+            tracing::warn!("{warning}");
+        }
         for difference in own.overridden_by(&map.all_settings().document()) {
             tracing::info!("{difference}");
         }

@@ -46,6 +46,13 @@ impl NodeInfo for LocalNode {
         restart::safe_to_stop(&self.roles.node).map_err(|reason| reason.to_string())
     }
 
+    fn can_restart(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async {
+            let obstacle = self.roles.node.start_check.fresh_obstacle().await;
+            obstacle.map_or(Ok(()), |why| Err(format!("this node would not come back from a restart: {why}")))
+        })
+    }
+
     fn stop_warnings(&self) -> Vec<String> {
         restart::stop_warnings(&self.roles.node).iter().map(ToString::to_string).collect()
     }

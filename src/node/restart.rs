@@ -96,7 +96,10 @@ pub(super) fn stop_warnings(node: &Node) -> Vec<Warning> {
 fn answering(node: &Node) -> impl Fn(&NodeId) -> bool {
     let silent_ms = node.contacts.lock().silent_ms();
     move |voter| {
-        !node.links.is_down(*voter) && silent_ms.get(voter).is_some_and(|ms| *ms < VOTER_AWAY_AFTER_MS)
+        // A voter on a full disk takes no entries, so it cannot stand in for this one.
+        !node.host.is_disk_full(*voter)
+            && !node.links.is_down(*voter)
+            && silent_ms.get(voter).is_some_and(|ms| *ms < VOTER_AWAY_AFTER_MS)
     }
 }
 

@@ -20,6 +20,7 @@ use super::{
     identity::{self, Member},
     not_ready::NotReady,
     peers::{failure_detector::Contacts, public_urls::PublicUrls, relocated::RelocatedCoordinators},
+    start_check::StartCheck,
 };
 use crate::{
     cluster::{
@@ -66,6 +67,7 @@ pub(crate) struct Node {
     pub(super) contacts: Mutex<Contacts>,
     /// Since when each group here has had no leader that works, for operators.
     pub(super) leaderless: Mutex<BTreeMap<GroupId, Instant>>,
+    pub(super) start_check: StartCheck,
     pub(super) events: Arc<EventList>,
     /// Requests that other nodes have forwarded to this one.
     pub(super) forwarded: ForwardedRequests,
@@ -110,6 +112,7 @@ impl Node {
             foreign: Mutex::default(),
             contacts: Mutex::default(),
             leaderless: Mutex::default(),
+            start_check: StartCheck::default(),
             events: Arc::default(),
             forwarded: ForwardedRequests::default(),
             is_greeting: AtomicBool::new(false),

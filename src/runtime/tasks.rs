@@ -9,7 +9,10 @@
 use std::any::Any;
 
 use futures_util::{FutureExt as _, TryFutureExt as _, future::BoxFuture};
-use tokio::task::{JoinError, JoinHandle};
+use tokio::{
+    sync::oneshot,
+    task::{JoinError, JoinHandle},
+};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// Starts a task that has no owner.
@@ -24,6 +27,14 @@ pub(crate) fn spawn_blocking<T: Send + 'static>(
     // Nearly every caller has another type of result, so the result is boxed too.
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(move || Box::new(work()));
     tokio::task::spawn_blocking(work).map_ok(|result| *result.downcast().expect("the work has returned a T"))
+}
+
+/// Starts work that may never end, such as a read from a network file system. A runtime that stops waits for
+/// its blocking threads, but not for this one. The receiver fails if no thread could be started.
+pub(crate) fn detach<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> oneshot::Receiver<T> {
+    let (done, result) = oneshot::channel();
+    drop(std::thread::Builder::new().spawn(move || drop(done.send(work()))));
+    result
 }
 
 /// The tasks of one owner. Clones are the same set, and dropping one ends no task.

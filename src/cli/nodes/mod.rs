@@ -28,7 +28,10 @@ use self::{
 };
 use super::{data::SERVE_PORT, exit::Failure, log, threads};
 use crate::{
-    node,
+    node::{
+        self,
+        start_files::{Reconfigure, check_regular},
+    },
     runtime::{memory::budgets, tasks::spawn},
     tools::launcher::{self, PidFile},
 };
@@ -36,6 +39,9 @@ use crate::{
 /// Number of signals queued until a starting node handles them: one to stop, and one to skip the stop
 /// delay.
 const MAX_PENDING_SIGNALS: usize = 2;
+
+/// How long a stopped node waits for its threads. One that waits for a dead mount of backups never ends.
+const THREADS_END_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Arguments of all nodes.
 #[derive(Debug, Clone, Args)]
@@ -161,7 +167,7 @@ fn stop_delay(text: &str) -> Result<Duration, String> {
 /// cluster.toml. With --join, a coordinator waits until quoring coordinators add adds it to a running
 /// cluster. A coordinator with an existing directory continues from its state. The node runs until SIGTERM or
 /// Ctrl-C.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:\n  \
     quoring coordinator 7001\n  \
     quoring coordinator 7001 --dir /var/lib/quoring --listen 10.0.0.1 \\\n      \
@@ -196,17 +202,19 @@ impl Coordinator {
     }
 
     pub(super) fn run(self) -> Result<(), Failure> {
-        let config = settings_file(self.config.as_deref())?;
-        let args = self.common.args(self.port, config.as_deref());
-        let bootstrap_peers = match self.peers.resolve().map_err(Failure::Usage)? {
+        let (common, path) = (self.common.clone(), self.config.clone());
+        run_with_file(path, &common, move |config| self.clone().resolve(config))
+    }
+
+    fn resolve(self, config: Option<&Config>) -> Result<Node, String> {
+        let args = self.common.args(self.port, config);
+        let bootstrap_peers = match self.peers.resolve()? {
             Peers::Unset if self.join => BootstrapPeers::None,
             Peers::Unset => BootstrapPeers::Default,
             Peers::Listed(peers) => BootstrapPeers::Peers(peers),
             Peers::Dns(dns) => BootstrapPeers::Dns(dns),
         };
-        let node = Node::coordinator(&args, self.dir, bootstrap_peers, config.as_deref())
-            .map_err(|error| Failure::Usage(error.to_string()))?;
-        run(node, config, &self.common)
+        Node::coordinator(&args, self.dir, bootstrap_peers, config).map_err(|error| error.to_string())
     }
 }
 
@@ -215,7 +223,7 @@ impl Coordinator {
 /// The worker joins the cluster of the given nodes. If you name no node, it waits until you add it with JOIN
 /// in quoring shell. Its identity is the file `id` in its directory, so a worker that has lost its directory
 /// is a new worker. The node runs until SIGTERM or Ctrl-C.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 #[command(
     override_usage = "quoring worker [OPTIONS] PORT DIR NODE[,NODE…]\n       \
         quoring worker [OPTIONS] --port PORT --data-dir DIR [--coordinator HOST:PORT,…]",
@@ -254,7 +262,7 @@ pub(super) struct Worker {
 }
 
 /// Arguments of all nodes that store data.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 struct Storage {
     /// The worker's failure domain; a shard's replicas are placed in different zones if there are enough
     /// zones
@@ -277,7 +285,7 @@ impl Worker {
 
     pub(super) fn run(self) -> Result<(), Failure> {
         let common = self.common.clone();
-        run(self.resolve().map_err(Failure::Usage)?, None, &common)
+        run(self.resolve().map_err(Failure::Usage)?, None, None, &common)
     }
 
     /// Merges the positional arguments and the equivalent flags.
@@ -302,7 +310,7 @@ impl Worker {
 ///
 /// One such node is a complete cluster. Three nodes on separate machines survive the loss of one machine. A
 /// node with an existing directory continues from its state. The node runs until SIGTERM or Ctrl-C.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:\n  \
     quoring serve    # a cluster of one node, on port 8080 with ./data\n  \
     quoring serve 8080 /var/lib/quoring --listen 10.0.0.1 \\\n      \
@@ -349,8 +357,8 @@ impl Serve {
     }
 
     pub(super) fn run(self) -> Result<(), Failure> {
-        let (common, config) = (self.common.clone(), settings_file(self.config.as_deref())?);
-        run(self.resolve(config.as_deref()).map_err(Failure::Usage)?, config, &common)
+        let (common, path) = (self.common.clone(), self.config.clone());
+        run_with_file(path, &common, move |config| self.clone().resolve(config))
     }
 
     /// Merges the positional arguments, the equivalent flags, and the defaults.
@@ -376,7 +384,34 @@ fn settings_file(path: Option<&Path>) -> Result<Option<ExtendedConfig>, Failure>
     Ok(path.or(default.exists().then_some(default)).map(launcher::read_node_config).transpose()?)
 }
 
-fn run(config: Node, file: Option<ExtendedConfig>, common: &Common) -> Result<(), Failure> {
+/// Runs a node that reads a `cluster.toml`. The node repeats that step, to learn whether it would start
+/// again.
+fn run_with_file(
+    path: Option<PathBuf>,
+    common: &Common,
+    resolve: impl Fn(Option<&Config>) -> Result<Node, String> + Send + Sync + 'static,
+) -> Result<(), Failure> {
+    let place = path.clone().unwrap_or_else(|| Config::DEFAULT_PATH.into());
+    let configure = move || {
+        let file = settings_file(path.as_deref())?;
+        resolve(file.as_deref()).map(|node| (node, file)).map_err(Failure::Usage)
+    };
+    let (node, file) = configure()?;
+    // A pipe can be read only once.
+    let can_reread = check_regular(&place).is_ok();
+    let reconfigure: Reconfigure = Box::new(move || {
+        check_regular(&place)?;
+        configure().map(|(node, _)| node).map_err(anyhow::Error::msg)
+    });
+    run(node, file, can_reread.then_some(reconfigure), common)
+}
+
+fn run(
+    config: Node,
+    file: Option<ExtendedConfig>,
+    reconfigure: Option<Reconfigure>,
+    common: &Common,
+) -> Result<(), Failure> {
     let config = Node { restore: common.restore, ..config };
     config.dir.as_deref().map_or(Ok(()), directory::check)?;
     // A panicking task would leave its group, or the store, in an undefined state: no node is better than
@@ -407,10 +442,12 @@ fn run(config: Node, file: Option<ExtendedConfig>, common: &Common) -> Result<()
         let allowed_hosts = common.allowed_hosts.iter().filter(|host| !host.is_empty()).cloned().collect();
         let (options, chosen_settings) =
             file.map(|file| (file.cluster.options(), file.chosen)).unwrap_or_default();
-        Ok(node::run_node(config, node::Extras { allowed_hosts, chosen_settings, options }, stop).await)
+        let log_file = common.log_file.clone();
+        let extras = node::Extras { allowed_hosts, chosen_settings, options, reconfigure, log_file };
+        Ok(node::run_node(config, extras, stop).await)
     });
     // This ends the tasks and threads that still hold the store's directory.
-    drop(runtime);
+    runtime.shutdown_timeout(THREADS_END_TIMEOUT);
     let done = done?.map_err(|error| match error.downcast::<node::RestartRequired>() {
         Ok(renewal) => Failure::Failed(restart_process(&renewal)),
         Err(error) => Failure::Failed(format!("{error:#}")),

@@ -11,7 +11,7 @@ enum Entry {
 }
 
 /// The other nodes of a coordinator.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(super) struct PeerFlags {
     /// All coordinators that bootstrap the cluster, including this one, or dns:NAME:PORT for a name that
     /// resolves to every node. A node with an existing directory takes these as the coordinators' current

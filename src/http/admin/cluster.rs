@@ -253,7 +253,9 @@ pub(crate) async fn readyz(call: Call) -> Result<Response, Problem> {
     let checked = match call.params()?.get("check")? {
         None | Some("ready") => node.ready().map(|()| Vec::new()),
         Some("caught-up") => node.ready().and_then(|()| node.caught_up()).map(|()| Vec::new()),
-        Some("safe-to-stop") => node.safe_to_stop().map(|()| node.stop_warnings()),
+        Some("safe-to-stop") => {
+            node.can_restart().await.and_then(|()| node.safe_to_stop()).map(|()| node.stop_warnings())
+        }
         Some("linearizable") => {
             inspect::check_linearizable(&call).await.and(node.ready()).map(|()| Vec::new())
         }

@@ -1,4 +1,4 @@
-//! `quoring cert`, and clusters that use TLS.
+//! `quoring cert`, clusters that use TLS, and the files that a restart needs.
 
 use std::{fs, path::Path};
 
@@ -7,7 +7,9 @@ use serde_json::Value;
 use tokio::process::Command;
 
 use super::down::Local;
-use crate::harness::{HEAL, Http, Process, Workdir, eventually, free_port, quoring, set_authority};
+use crate::harness::{
+    Cluster, HEAL, Http, Process, Spec, Workdir, eventually, free_port, quoring, set_authority,
+};
 
 /// Runs the real curl, and returns its standard output.
 async fn curl(dir: &Path, args: &[&str]) -> String {
@@ -40,7 +42,11 @@ async fn curl_speaks(version: &str, dir: &Path, server: &str) {
 #[tokio::test]
 async fn up_with_tls_answers_curl_and_the_command_line() {
     let local = Local::new("up-tls", 1, 2).await;
+    local.run(&["cert", "ca", "--dir=data/tls"]).await.exits(0);
+    let ca_key = || fs::read(local.dir.path().join("data/tls/ca.key")).unwrap();
+    let before = ca_key();
     let shown = local.run(&["up", "--tls", "--detach", "--wait"]).await.exits(0).stdout;
+    assert!(ca_key() == before, "up keeps a CA that it finds");
     let dir = local.dir.path();
     let commands: Vec<_> = shown.lines().filter_map(|line| line.strip_prefix("  curl ")).collect();
     for command in &commands {
@@ -140,4 +146,109 @@ async fn a_running_node_warns_of_its_certificate_and_takes_over_a_new_one() {
         other => Err(format!("{other:?}")),
     })
     .await;
+}
+
+#[tokio::test]
+async fn no_command_destroys_a_key() {
+    let work = Workdir::new("kept-keys");
+    let (dir, tls) = (work.path(), work.path().join("tls"));
+    let run = async |line: &str| quoring(dir, &line.split(' ').collect::<Vec<_>>()).await;
+    let read = |file: &str| fs::read_to_string(tls.join(file)).unwrap();
+    let verifies = async |ca: &str, cert: &str| {
+        let args = ["verify", "-x509_strict", "-CAfile", ca, "-untrusted", cert, cert];
+        Command::new("openssl").args(args).current_dir(&tls).output().await.unwrap().status.success()
+    };
+    run("cert ca").await.exits(0);
+    run("cert node a").await.exits(0);
+    fs::write(tls.join("backup.key"), "ab".repeat(32)).unwrap();
+    let keys = ["ca.key", "node.key", "backup.key"].map(read);
+    run("cert node a --name ca --renew").await.fails(2, &["cannot be the name"]);
+    run("cert client node --renew").await.fails(1, &["belongs to a node"]);
+    run("cert client backup --renew").await.fails(1, &["not a TLS key"]);
+    for flag in ["--audit", "--log-file"] {
+        let output = run(&format!("serve {} --no-persistence {flag} tls/backup.key", free_port())).await;
+        assert!(output.exits(1).stderr.contains("seems to hold a key"));
+    }
+    // The second file cannot be written, as on a full disk.
+    let certificate = read("node.pem");
+    fs::create_dir(tls.join("node.key.next")).unwrap();
+    run("cert node a --renew").await.fails(1, &["cannot write"]);
+    fs::remove_dir(tls.join("node.key.next")).unwrap();
+    assert_eq!([read("node.pem"), read("node.key")], [certificate, keys[1].clone()]);
+
+    // One rotation ends before its last file, and two more run at once.
+    run("cert ca --renew").await.exits(0);
+    fs::write(tls.join("ca.key"), &keys[0]).unwrap();
+    let (one, other) = tokio::join!(run("cert ca --renew"), run("cert ca --renew"));
+    one.exits(0);
+    other.exits(0);
+    assert!(run("cert node b --renew").await.exits(0).stderr.contains("no longer names a;"));
+    assert_eq!(["previous/ca.1.key", "previous/node.1.key", "backup.key"].map(read), keys);
+    assert!(
+        verifies("previous/ca.1.pem", "node.pem").await && verifies("ca.pem", "previous/node.1.pem").await
+    );
+    run("cert retire --force").await.exits(0);
+    assert!(verifies("ca.pem", "node.pem").await && !verifies("ca.pem", "previous/node.1.pem").await);
+}
+
+#[tokio::test]
+async fn a_file_that_would_fail_the_start_fails_safe_to_stop() {
+    let work = Workdir::new("start-files");
+    let (dir, port) = (work.path(), free_port());
+    for args in [&["cert", "ca"][..], &["cert", "node", "127.0.0.1"], &["cert", "ca", "--dir=other"]] {
+        quoring(dir, args).await.exits(0);
+    }
+    let read = |file: &str| fs::read_to_string(dir.join(file)).unwrap();
+    let settings = "[cluster]\nsecret_file = 'secret'\naudit = 'audit/log'\n\
+                    [tls]\ncert = 'tls/node.pem'\nkey = 'tls/node.key'\nca = 'tls/ca.pem'";
+    for (file, text) in
+        [("cluster.toml", settings), ("secret", "0123456789abcdef"), ("ca", &read("tls/ca.pem"))]
+    {
+        fs::write(dir.join(file), text).unwrap();
+    }
+    ["audit", "logs"].iter().for_each(|name| fs::create_dir(dir.join(name)).unwrap());
+    let args = ["serve", &port.to_string(), "--config=cluster.toml", "--log-file=logs/log"];
+    let _node = Process::quoring(&args, dir, &dir.join("log")).unwrap();
+    let health = ["health", "--wait=1m", "--ca=ca", &format!("--server=https://127.0.0.1:{port}")];
+    quoring(dir, &health).await.exits(0);
+    set_authority(port, Some(&dir.join("ca")));
+    let ask = async || Http::at(port).get("/readyz?check=safe-to-stop").await;
+    for (file, content, why) in [
+        ("tls/node.pem", None, "node.pem: cannot be read"),
+        ("tls/node.key", Some(read("other/ca.key")), "node.key: does not belong"),
+        ("tls/ca.pem", Some(read("other/ca.pem")), "ca.pem: no trusted authority"),
+        ("secret", Some("short".into()), "fewer than 16 bytes"),
+        ("cluster.toml", None, "cluster.toml"),
+        ("cluster.toml", Some("[cluster]\nshrads = 1".into()), "shrads"),
+        ("cluster.toml", Some(settings.replace("node.key", "next.key")), "next.key: cannot be read"),
+        ("audit", None, "cannot write the audit log"),
+        ("logs", Some(String::new()), "cannot write the log"),
+        ("data/id", Some("?".into()), "does not contain a worker id"),
+        ("data/log/CURRENT", None, "log/CURRENT"),
+    ] {
+        fs::rename(dir.join(file), dir.join("aside")).unwrap();
+        content.iter().for_each(|text| fs::write(dir.join(file), text).unwrap());
+        let answer = ask().await;
+        assert!(answer.status == 503 && answer.text().contains(why), "{why}: {answer:?}");
+        content.iter().for_each(|_| fs::remove_file(dir.join(file)).unwrap());
+        fs::rename(dir.join("aside"), dir.join(file)).unwrap();
+        assert_eq!(ask().await.status, 200, "{why}");
+    }
+}
+
+#[tokio::test]
+async fn a_secret_that_the_other_nodes_would_refuse_fails_safe_to_stop() {
+    let mut cluster = Cluster::unstarted("next-secret", Spec { nodes: 2, ..Spec::both_roles() }).await;
+    let (file, old, new) = (cluster.dir.path().join("secret"), "0123456789abcdef", "fedcba9876543210");
+    fs::write(&file, old).unwrap();
+    cluster.nodes.iter_mut().for_each(|node| node.set_secret("secret", "required"));
+    cluster.restart_all().await;
+    for (lines, status) in [([new, ""], 503), ([new, old], 503), ([old, new], 200)] {
+        fs::write(&file, lines.join("\n")).unwrap();
+        eventually("the change is judged", HEAL, async || {
+            let answer = cluster.any().get("/readyz?check=safe-to-stop").await;
+            if answer.status == status { Ok(()) } else { Err(format!("{lines:?}: {answer:?}")) }
+        })
+        .await;
+    }
 }

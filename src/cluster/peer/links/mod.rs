@@ -37,6 +37,7 @@ mod connect;
 mod revocation;
 #[cfg(test)]
 mod tests;
+mod trust;
 
 /// Why a node that [keeps to itself](Links::set_held) makes and accepts no connection.
 const HELD: &str = "this node has a new address, and is checking that the old one is vacant";
