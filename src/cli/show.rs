@@ -35,7 +35,12 @@ pub(super) fn urls(config: &Config, ready: bool) -> String {
     let (server, mut option, mut variables) = match &config.tls {
         Some(Tls { mode: TlsMode::Required, ca, .. }) => {
             let ca = quote(&ca.to_string_lossy()).into_owned();
-            let variables = format!("export QUORING_SERVER=https://127.0.0.1:{port} QUORING_CA={ca}\n  ");
+            let servers: Vec<_> = config
+                .initial_coordinators()
+                .iter()
+                .map(|port| format!("https://127.0.0.1:{port}"))
+                .collect();
+            let variables = format!("export QUORING_SERVER={} QUORING_CA={ca}\n  ", servers.join(","));
             ("https://127.0.0.1", format!("--cacert {ca} "), variables)
         }
         _ => ("http://127.0.0.1", String::new(), String::new()),
