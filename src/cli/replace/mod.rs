@@ -44,8 +44,8 @@ pub(super) struct Replace {
     /// The dead node's HOST:PORT or worker id, as quoring status shows them
     #[arg(value_parser = |text: &str| without_scheme(text).parse::<String>())]
     old: String,
-    /// The new node's HOST:PORT [default: the dead node's address if a new node runs there, or else the worker
-    /// that joined last]
+    /// The new node's HOST:PORT [default: the dead node's address if a new node runs there, or else the
+    /// worker that joined last]
     #[arg(value_parser = |text: &str| without_scheme(text).parse::<Address>())]
     new: Option<Address>,
     #[command(flatten)]
