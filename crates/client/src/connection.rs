@@ -324,8 +324,10 @@ impl Client {
         let first = self.current();
         let mut outcome = Outcome::None;
         let mut tried = 0;
-        // A smaller request mends this error, so that of a later server must not hide it.
-        let mut too_large = None;
+        // A later server must not hide an error that a smaller request mends, and one that is down must not
+        // hide what a node has said.
+        let weight = |error: &Error| (error.is_too_large(), error.status().is_some());
+        let mut reported: Option<Error> = None;
         loop {
             let index = (first + tried) % count;
             tried += 1;
@@ -347,10 +349,12 @@ impl Client {
             let safe = error.should_try_next_server()
                 && (error.outcome() == Outcome::None || request.is_idempotent());
             let is_final = error.status().is_some() && began.elapsed() >= self.failover_window;
+            let error =
+                reported.take().filter(|earlier| safe && weight(earlier) > weight(&error)).unwrap_or(error);
             if !safe || is_final || tried == count || Instant::now() >= deadline {
-                return Err(too_large.filter(|_| safe).unwrap_or(error).with_outcome(outcome));
+                return Err(error.with_outcome(outcome));
             }
-            too_large = Some(error).filter(Error::is_too_large).or(too_large);
+            reported = Some(error);
         }
     }
 

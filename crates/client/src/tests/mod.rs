@@ -193,6 +193,16 @@ async fn unknown_outcome_of_one_attempt_stays_unknown() {
 }
 
 #[tokio::test]
+async fn a_refusal_outweighs_a_dead_server_and_is_final_after_the_failover_window() {
+    let (unavailable, _) = server(503, &[], problem!("\"detail\": \"no majority\"")).await;
+    let (dead, (good, _)) = (unreachable_server().await, server(200, OK, "").await);
+    let impatient = client(&[&dead, &unavailable, &good]).with_failover_window(Duration::ZERO);
+    for client in [client(&[&unavailable, &dead]), impatient] {
+        assert_eq!(client.get(KEY).await.unwrap_err().status(), Some(StatusCode::SERVICE_UNAVAILABLE));
+    }
+}
+
+#[tokio::test]
 async fn rejections_are_returned_without_a_retry() {
     let (good, notes) = server(200, OK, "").await;
     let (missing, _) = server(
