@@ -27,6 +27,7 @@
 //! **No request waits for a transaction of the data API.** Such a transaction may lock a row of this name,
 //! but it can name none of these cells.
 
+mod copy;
 mod draft;
 mod layout;
 mod pages;
@@ -40,11 +41,8 @@ mod verbs;
 mod write;
 
 pub(crate) use self::write::{answer, grows};
-pub(super) use self::{
-    layout::{AFTER_COLUMNS, RENEWAL_COLUMNS, is_column, is_logged},
-    write::apply,
-};
 pub use self::{
+    copy::{CopiedDatacenter, CopiedKey},
     layout::{SESSIONS_COLUMN, datacenter_of, key_column, row},
     read::{Renewal, has_sessions, timers},
     request::{
@@ -52,6 +50,10 @@ pub use self::{
         MAX_WRITE_TREE_KEYS, Op, Page, Part, Question, Read, Session, SessionSpec, Verb, Write,
     },
     sweep::needs_sweep,
+};
+pub(super) use self::{
+    layout::{AFTER_COLUMNS, RENEWAL_COLUMNS, is_column, is_logged},
+    write::apply,
 };
 
 #[allow(deprecated)]

@@ -16,9 +16,9 @@ use crate::{
     auth::TokenId,
     fixed_bytes::check_variants,
     shard::{
-        leases,
+        cell, keys, leases,
         tests::ring::{Keys, Ring, op, position, put},
-        view::{Fatal, View, Visit},
+        view::{Fatal, View, Visit, try_scan},
     },
 };
 
@@ -63,6 +63,21 @@ fn content(value: impl Into<Bytes>) -> Content {
 
 fn many(prefix: &str, count: usize, verb: &Verb) -> Vec<(String, Verb)> {
     (0..count).map(|number| (format!("{prefix}{number}"), verb.clone())).collect()
+}
+
+/// Returns the keys that a restore would find in a backup of this moment.
+fn copied_keys(ring: &mut Ring) -> Vec<String> {
+    let ((from, to), mut copy, mut cells) = (keys::cells(), CopiedDatacenter::default(), Vec::new());
+    try_scan(&ring.of(&row(DATACENTER)).keys, (&from, &to), false, |key, bytes| {
+        let (column, value) = (keys::read_cell(key)?.column, cell::read(bytes)?.1);
+        cells.push((column.to_owned(), value.to_vec()));
+        copy.note(column, value).map(ControlFlow::Continue)
+    })
+    .unwrap();
+    cells
+        .iter()
+        .filter_map(|(column, value)| Some(copy.key(column, value).unwrap()?.name.to_owned()))
+        .collect()
 }
 
 const KEYS: [&str; 5] = ["a", "a/x", "a/y/1", "a/y/2", "b"];
@@ -409,6 +424,7 @@ fn a_large_tree_vanishes_at_once_and_takes_no_write_until_it_is_swept() {
     for _ in 0..2 {
         let names = ask(&mut ring, Question::Names { prefix: String::new(), separator: String::new() });
         assert!(matches!(&names, Answer::Names(index, left) if *index > before && left == &["t", "u"]));
+        assert_eq!(copied_keys(&mut ring), ["t", "u"]);
         let key = ask(&mut ring, Question::Key("t/z".into()));
         assert!(matches!(key, Answer::Entries(index, left) if index > before && left.is_empty()));
         for op in [("t/0", set.clone()), ("t/z", Verb::Get), ("", Verb::GetTree)] {
