@@ -233,6 +233,16 @@ impl Error {
         error
     }
 
+    /// Returns the error for an unsuccessful response of Consul's API, whose errors are plain text.
+    pub(super) fn from_consul_response(server: &Server, response: &Response, is_write: bool) -> Self {
+        let mut error = Self::from_response(server, response, is_write);
+        if response.headers.contains_key("quoring-request-id") && error.0.foreign_status.take().is_some() {
+            error.0.kind = Kind::Status(response.status);
+            error.0.detail = String::from_utf8_lossy(&response.body).into_owned();
+        }
+        error
+    }
+
     /// A proxy answers for itself after it has passed a request on, too: Envoy with 503 if the node's
     /// connection breaks, and with 408 if the node is silent.
     fn from_foreign_response(server: &Server, response: &Response, is_write: bool) -> Self {

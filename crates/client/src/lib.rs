@@ -114,6 +114,7 @@ mod cluster;
 mod tokens;
 
 mod connection;
+mod copying;
 mod dot_names;
 mod error;
 mod home;

@@ -76,7 +76,8 @@ impl Target {
     {
         let (began, first) = (Instant::now(), self.node.load(Relaxed));
         let (mut node, mut has_warned, mut outcome) = (first, false, Outcome::None);
-        let may_pass = |status: StatusCode| matches!(status.as_u16(), 408 | 429 | 503 | 504);
+        // Only Consul's API answers 500, and it does so in place of the others.
+        let may_pass = |status: StatusCode| matches!(status.as_u16(), 408 | 429 | 500 | 503 | 504);
         loop {
             let client = (self.connect)(node);
             // One node that hangs may use up all the time.
