@@ -34,7 +34,8 @@ use crate::{
     tools::{
         check::{Drill, Report},
         import_export::{self, Export},
-        launcher, restore,
+        launcher,
+        restore::{self, undo},
     },
 };
 
@@ -108,7 +109,12 @@ pub async fn restore_table(
     target: &Target,
     report: impl Fn(u64),
 ) -> Result<u64, restore::Error> {
-    Ok(restore::restore_counting(backup, from, into, target, report).await?.0)
+    let into = undo::Keyspace::Table(into.to_owned());
+    let job = undo::Job { target: target.clone(), into, policy: undo::Policy::Blind, is_dry_run: false };
+    let (all, mut written) = (undo::Selection::default(), 0);
+    let count = |_: &undo::Item, outcome| written += u64::from(outcome == undo::Outcome::Written);
+    undo::run(job, &mut undo::Items::of_table(backup, from, &all), count, report).await?;
+    Ok(written)
 }
 
 #[doc(hidden)]

@@ -1,51 +1,18 @@
 //! `quoring backup verify` and `show`, which need no cluster.
 
-use std::{
-    path::PathBuf,
-    time::{Duration, UNIX_EPOCH},
-};
-
 use clap::Args;
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use quoring_api::text::printable;
+use quoring_core::coordinator::status::rfc3339;
 use serde_json::{Value, json};
 
+pub(in crate::cli) use super::{progress::bar, source::failed};
+use super::{progress::say, source::Source};
 use crate::{
     cli::{
         data::block_on,
         exit::{Failure, print_line},
     },
-    runtime::backup::{self, Backup, Key},
+    runtime::backup::Backup,
 };
-
-/// The backup to read.
-#[derive(Debug, Args)]
-pub(super) struct Source {
-    /// The backup: its directory, the file from GET /backup, or s3://bucket/prefix
-    from: String,
-    /// The file with the backup's encryption key
-    #[arg(long, value_name = "FILE")]
-    key_file: Option<PathBuf>,
-}
-
-impl Source {
-    pub(super) async fn open(&self) -> Result<Backup, Failure> {
-        let usage = |error: backup::Error| Failure::Usage(error.to_string());
-        let key = self.key_file.as_deref().map(Key::read).transpose().map_err(usage)?;
-        Backup::open(&self.from.parse().map_err(usage)?, key.as_ref()).await.map_err(failed)
-    }
-}
-
-pub(in crate::cli) fn failed(error: impl ToString) -> Failure {
-    Failure::Failed(printable::line(&error.to_string()).into_owned())
-}
-
-/// Returns a bar over a number of cells. It is drawn only on a terminal, and cleared when it is dropped.
-pub(in crate::cli) fn bar(doing: &'static str, cells: u64) -> ProgressBar {
-    let style = ProgressStyle::with_template("{msg} {wide_bar} {human_pos} of {human_len} cells, {eta} left");
-    let bar = ProgressBar::new(cells).with_style(style.expect("the template is valid"));
-    bar.with_message(doing).with_finish(ProgressFinish::AndClear)
-}
 
 /// Verifies a backup, and returns the number of its cells for whose keys `counts` is true.
 pub(in crate::cli) async fn verify(
@@ -63,14 +30,13 @@ pub(in crate::cli) async fn verify(
 
 /// Returns the moment of a backup (RFC 3339).
 pub(super) fn moment(backup: &Backup) -> String {
-    // The notation ends with the year 9999.
-    let at = Duration::from_millis(backup.manifest().head.at.0.min(253_402_300_799_999));
-    humantime::format_rfc3339_millis(UNIX_EPOCH + at).to_string()
+    rfc3339(backup.manifest().head.at)
 }
 
 /// Check every byte of a backup and of the backups that it builds on; needs no cluster
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  quoring backup verify s3://backups/monday --key-file backup.key")]
+#[command(after_help = "Examples:\n  quoring backup verify s3://backups/monday --key-file backup.key\n  \
+    quoring backup verify /backups/production --at now")]
 pub(in crate::cli) struct Verify {
     #[command(flatten)]
     source: Source,
@@ -79,7 +45,7 @@ pub(in crate::cli) struct Verify {
 impl Verify {
     pub(in crate::cli) fn run(self) -> Result<(), Failure> {
         block_on(async {
-            let mut backup = self.source.open().await?;
+            let (mut backup, _) = self.source.open(say).await?;
             let cells = verify(&mut backup, |_| true).await?;
             print_line(&format!("OK: the backup is whole, with {cells} cells as of {}", moment(&backup)))
         })
@@ -99,7 +65,7 @@ pub(in crate::cli) struct Show {
 
 impl Show {
     pub(in crate::cli) fn run(self) -> Result<(), Failure> {
-        let backup = block_on(self.source.open())?;
+        let (backup, key) = block_on(self.source.open(|_| ()))?;
         let (manifest, chain) = (backup.manifest(), backup.chain());
         let head = &manifest.head;
         let facts = [
@@ -112,10 +78,11 @@ impl Show {
             ("cells", json!(manifest.cells())),
             ("version", json!(manifest.version())),
             ("bytes", json!(chain[0].1)),
-            ("encrypted", json!(self.source.key_file.is_some())),
+            ("encrypted", json!(key.is_some())),
             ("auth", json!(head.auth.enabled)),
             ("tokens", json!(head.auth.tokens.len())),
             ("bases", chain[1..].iter().map(|(place, _)| place.to_string()).collect()),
+            ("place", json!(chain[0].0.to_string())),
         ];
         if self.json {
             return print_line(&format!("{:#}", Value::from_iter(facts)));

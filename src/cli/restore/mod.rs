@@ -1,39 +1,46 @@
 //! `quoring restore`. It verifies the whole backup before it starts or changes anything.
 
 pub(super) mod inspect;
+mod progress;
+mod report;
+mod source;
+mod time;
+mod undo;
 
-use std::{
-    cell::Cell,
-    collections::BTreeSet,
-    future::pending,
-    io::{self, Write as _},
-    path::PathBuf,
-};
+use std::{collections::BTreeSet, future::pending, path::PathBuf};
 
-use clap::Args;
+use clap::{Args, Id, builder::Resettable};
 use quoring_client::{Options, Target, TargetError};
 use quoring_core::{
     config::{Config, TlsMode},
-    shard::{consul, keys},
+    shard::consul,
 };
 
-use self::inspect::{Source, bar, failed, moment, verify};
+pub(super) use self::progress::{progress, say};
+use self::{
+    inspect::{moment, verify},
+    source::{Source, failed, warn},
+    undo::Undo,
+};
 use super::{
     data::{Connection, block_on},
-    exit::{Failure, print_line},
-    local, show,
+    exit::Failure,
+    hints, local, show,
 };
 use crate::{
     runtime::backup::Head,
     tools::{
         launcher::{Launcher, UpOptions},
-        restore::{self, restore_cluster, restore_counting},
+        restore::{self, restore_cluster},
     },
 };
 
-/// Restore a backup into a new cluster, or restore one table
+/// Restore a backup into a new cluster, or undo a mistake
 ///
-/// The new cluster may have any number of nodes and shards. It takes partitioner, consul_datacenters,
+/// With --into, keys or rows go back into a running cluster. At a terminal, the command asks before it
+/// overwrites a value. A script is not asked. The exit code is 4 if the backup has nothing that matches.
+///
+/// A new cluster may have any number of nodes and shards. It takes partitioner, consul_datacenters,
 /// max_value and token_cache_ttl from the backup, unless its cluster.toml sets them, and each difference is
 /// printed. The cluster serves no data until the restore is complete. To resume an interrupted restore, run
 /// the same command again.
@@ -44,8 +51,13 @@ use crate::{
 #[command(after_help = "Examples:\n  \
     quoring restore /backups/monday --config cluster.toml\n  \
     quoring restore s3://backups/monday --key-file backup.key --server 10.0.0.1:8080\n  \
-    quoring restore /backups/monday --into users\n  \
+    quoring restore /backups/production --at '2h ago' --into kv --prefix app/ --missing\n  \
+    quoring restore /backups/monday --into consul/dc1 --key terraform/app\n  \
+    quoring restore /backups/monday --into users --dry-run\n  \
     quoring restore /backups/monday --table users --into users-monday")]
+#[command(mut_arg("key", |key| key.requires(Resettable::<Id>::Reset).value_name("KEY").help_heading(None::<&str>).help(
+    "Restore only this key, as --row does; with --cert, the file of the client certificate's private key"
+)))]
 pub(super) struct Restore {
     #[command(flatten)]
     source: Source,
@@ -56,20 +68,17 @@ pub(super) struct Restore {
     /// Serve the new cluster over TLS, as quoring up --tls does
     #[arg(long, conflicts_with = "into")]
     tls: bool,
-    /// Restore one table into this table of a running cluster; cells that are not in the backup are kept
-    #[arg(long, value_name = "TABLE")]
-    into: Option<String>,
-    /// The table to read from the backup [default: the table of --into]
-    #[arg(long, value_name = "TABLE", requires = "into")]
-    table: Option<String>,
+    #[command(flatten)]
+    undo: Undo,
     #[command(flatten)]
     connection: Connection,
 }
 
 impl Restore {
     pub(super) fn run(self) -> Result<(), Failure> {
+        let selection = self.undo.selection(self.connection.key_without_cert())?;
         // The environment may still name the old cluster. Bootstrapping a new one overwrites nothing.
-        let names_server = match self.into {
+        let names_server = match self.undo.into {
             Some(_) => self.connection.names_server(),
             None => self.connection.overrides_server(),
         };
@@ -78,11 +87,13 @@ impl Restore {
                 "name the cluster by --config or by --server (QUORING_SERVER), not both".into(),
             ));
         }
-        let is_local = self.into.is_none() && !self.connection.names_server();
+        let is_local = self.undo.into.is_none() && !self.connection.names_server();
         let config = self.config.clone().or(is_local.then(|| Config::DEFAULT_PATH.into()));
         let launcher = config.as_deref().map(local::open).transpose()?;
-        match &self.into {
-            Some(into) => block_on(self.put_back(launcher, into)),
+        match &self.undo.into {
+            Some(into) => {
+                block_on(self.undo.run(&self.source, &selection, into, Box::pin(self.target(launcher))))
+            }
             None => block_on(self.found(launcher)),
         }
     }
@@ -94,28 +105,8 @@ impl Restore {
         }
     }
 
-    async fn put_back(&self, launcher: Option<Launcher>, into: &str) -> Result<(), Failure> {
-        let (mut backup, from) = (self.source.open().await?, self.table.as_deref().unwrap_or(into));
-        let (table, _) = keys::table(from);
-        let cells = verify(&mut backup, |key| key.starts_with(&table)).await?;
-        if cells == 0 {
-            return Err(Failure::NotFound(format!(
-                "the backup has no table {from:?}: name one with --table"
-            )));
-        }
-        let target = self.target(launcher).await?;
-        let (written, leased) =
-            restore_counting(&mut backup, from, into, &target, progress(cells)).await.map_err(failed)?;
-        print_line(&format!("restored {written} cells as of {} into table {into:?}", moment(&backup)))?;
-        if leased > 0 {
-            let noun = if leased == 1 { "cell" } else { "cells" };
-            print_line(&format!("left out {leased} {noun} with a lease, which would have become permanent"))?;
-        }
-        Ok(())
-    }
-
     async fn found(&self, mut launcher: Option<Launcher>) -> Result<(), Failure> {
-        let mut backup = self.source.open().await?;
+        let (mut backup, _) = self.source.open(say).await?;
         if let Some(launcher) = &launcher {
             self.check(launcher.config(), &backup.manifest().head)?;
         }
@@ -143,7 +134,7 @@ impl Restore {
             let remarks = restore::settings::adopt(&backup, &datacenters, &target).await?;
             // The operator may want to stop. Programs read the progress from the first lines of the output.
             for warning in &remarks.warnings {
-                let _ = writeln!(io::stderr(), "warning: {warning}");
+                warn(warning);
             }
             Ok((restore_cluster(&mut backup, &target, progress(cells)).await?, remarks.notes))
         };
@@ -165,7 +156,7 @@ impl Restore {
         if !is_new {
             return Err(failed("this cluster was restored from this backup before; nothing was changed"));
         }
-        about_settings.iter().for_each(|line| say(line));
+        about_settings.iter().for_each(|line| drop(hints::print(line)));
         say(&format!("restored {cells} cells as of {}", moment(&backup)));
         if lacks_tokens {
             say("Create the tokens again, with --token-file DIR/local.token.");
@@ -199,21 +190,4 @@ pub(super) async fn local_target(launcher: Launcher) -> Result<Target, Failure> 
     let nodes = launcher.nodes();
     let connect = move |node: usize| launcher.client(&nodes[node % nodes.len()], Options::DEFAULT_TIMEOUT);
     Target::reach(connect).await.map_err(failed)
-}
-
-/// Prints a line. A restore goes on if nobody reads it.
-pub(super) fn say(line: &str) {
-    let _ = print_line(line);
-}
-
-/// Shows the progress as a bar or, without a terminal, as a line for each tenth.
-pub(super) fn progress(cells: u64) -> impl Fn(u64) {
-    let (bar, shown) = (bar("restoring", cells), Cell::new(None));
-    move |done| {
-        bar.set_position(done);
-        let percent = done * 100 / cells.max(1);
-        if bar.is_hidden() && shown.replace(Some(percent / 10)) != Some(percent / 10) {
-            say(&format!("restoring: {done} of {cells} cells ({percent}%)"));
-        }
-    }
 }

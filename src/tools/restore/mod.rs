@@ -1,4 +1,4 @@
-//! The client's side of a restore: sends a backup to a new cluster, or one table of it to a running one.
+//! The client's side of a restore: sends a backup to a new cluster, or a part of it to a running one.
 //!
 //! Not here: what keeps a half-restored cluster closed (`ring::restore`, `shard::import`).
 
@@ -6,9 +6,8 @@ mod answers;
 mod cluster;
 mod pipeline;
 pub(crate) mod settings;
-mod table;
+pub(crate) mod undo;
 
-pub(crate) use self::table::restore_counting;
 pub use self::{cluster::restore_cluster, pipeline::Error};
 
 #[cfg(not(test))]

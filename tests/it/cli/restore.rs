@@ -77,6 +77,15 @@ async fn restore_a_chain(local: &Local, s3: Option<S3>) {
     let mistake = node.put("/data/users2/eve/name", "y").bearer(&root).await.is(200).version();
     plain(&format!("restore {from} --into users2 --config cluster.toml")).await.exits(0);
     assert!(get("users2/eve/name").await.is(200).says("x").version() > mistake);
+    let writer = run("auth token create writer --allow write:users2:eve").await.exits(0).stdout;
+    let narrow = format!("restore {from} --into users2 --row eve {server} --token={}", writer.trim());
+    plain(&format!("{narrow} --dry-run")).await.fails(1, &["'read'"]);
+    plain(&format!("{narrow} --table users --row ann")).await.fails(1, &["'write'", "restored already"]);
+    node.put("/data/users2/eve/name", "y").bearer(&root).await.is(200);
+    for (option, value) in [("--missing", "y"), ("--yes", "x")] {
+        plain(&format!("{narrow} {option}")).await.exits(0);
+        get("users2/eve/name").await.says(value);
+    }
     run(&format!("restore {from}")).await.fails(1, &["does not await a restore"]);
     plain(&format!("restore {from}")).await.fails(1, &["holds a cluster"]);
     let whole = node.get("/backup").bearer(&root).await.is(200).body;

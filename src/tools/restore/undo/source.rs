@@ -1,0 +1,193 @@
+//! Reads the selected cells of a table, or the selected keys of a datacenter, from a backup.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quoring_api::{
+    command::{Cell, KV_COLUMN, Version},
+    ids::{KeyRange, Position},
+    lease::LEASE_TABLE,
+};
+use quoring_core::shard::{
+    cell,
+    consul::{self, CopiedDatacenter},
+    keys,
+    leases::layout,
+    view::Fatal,
+};
+
+use super::item::{Content, Item};
+use crate::runtime::backup::{Backup, Error};
+
+/// What follows the key of a large Terraform state in the keys of its chunks.
+const TERRAFORM_CHUNKS: &str = "/tfstate.";
+
+/// The rows or keys to restore. Without any name or prefix, those are all.
+#[derive(Default)]
+pub(crate) struct Selection {
+    pub(crate) names: Vec<String>,
+    pub(crate) prefixes: Vec<String>,
+}
+
+impl Selection {
+    pub(crate) fn is_all(&self) -> bool {
+        self.names.is_empty() && self.prefixes.is_empty()
+    }
+
+    pub(crate) fn has_row(&self, row: &str) -> bool {
+        self.is_all()
+            || self.names.iter().any(|name| name == row)
+            || self.prefixes.iter().any(|prefix| row.starts_with(prefix))
+    }
+
+    /// The key of a large Terraform state only lists its chunks, and is useless without them.
+    pub(crate) fn has_consul_key(&self, key: &str) -> bool {
+        let is_state = |state: &str| self.names.iter().any(|name| name.trim_end_matches('/') == state);
+        self.has_row(key) || key.rsplit_once(TERRAFORM_CHUNKS).is_some_and(|(state, _)| is_state(state))
+    }
+}
+
+fn damaged(fatal: Fatal) -> Error {
+    Error::Damaged(fatal.0)
+}
+
+/// Returns the next cell whose key is in `[from, to)`.
+async fn next_within(backup: &mut Backup, from: &[u8], to: &[u8]) -> Result<Option<(Bytes, Cell)>, Error> {
+    while let Some((key, value)) = backup.next().await?.filter(|(key, _)| key[..] < *to) {
+        if key[..] >= *from {
+            return Ok(Some((key, cell::decode(&value).map_err(damaged)?)));
+        }
+    }
+    Ok(None)
+}
+
+/// A cursor over the selected items, shard by shard.
+pub(crate) struct Items<'a> {
+    backup: &'a mut Backup,
+    selection: &'a Selection,
+    of: Origin<'a>,
+}
+
+enum Origin<'a> {
+    Table(Table<'a>),
+    Datacenter(Datacenter),
+}
+
+struct Table<'a> {
+    name: &'a str,
+    end: Vec<u8>,
+    /// The selected cells of this shard that have a lease's marker, with its version.
+    marked: BTreeMap<Vec<u8>, Version>,
+}
+
+struct Datacenter {
+    row: String,
+    position: Position,
+    range: (Vec<u8>, Vec<u8>),
+    copy: CopiedDatacenter,
+    /// A second cursor. All values lie before all records, so one cursor would have to keep the values.
+    values: Backup,
+}
+
+impl<'a> Items<'a> {
+    pub(crate) fn of_table(backup: &'a mut Backup, name: &'a str, selection: &'a Selection) -> Self {
+        let table = Table { name, end: keys::after_table(name), marked: BTreeMap::new() };
+        Self { backup, selection, of: Origin::Table(table) }
+    }
+
+    /// `values` is the same backup, opened again.
+    pub(crate) fn of_datacenter(
+        backup: &'a mut Backup,
+        values: Backup,
+        name: &str,
+        selection: &'a Selection,
+    ) -> Self {
+        let row = consul::row(name);
+        let position = backup.partitioner().position(&row);
+        let (range, copy) = (keys::row(LEASE_TABLE, position, &row), CopiedDatacenter::default());
+        Self { backup, selection, of: Origin::Datacenter(Datacenter { row, position, range, copy, values }) }
+    }
+
+    /// Returns the arcs of the backup's shards that may have items.
+    pub(super) fn arcs(&self) -> Vec<KeyRange> {
+        let arcs = self.backup.manifest().sections.iter().map(|section| section.key_range);
+        match &self.of {
+            Origin::Table(_) => arcs.collect(),
+            Origin::Datacenter(datacenter) => arcs.filter(|arc| arc.contains(datacenter.position)).collect(),
+        }
+    }
+
+    /// Puts the cursor before the items of one of the arcs.
+    pub(super) async fn seek(&mut self, arc: KeyRange) -> Result<(), Error> {
+        match &mut self.of {
+            Origin::Table(table) => table.marked.clear(),
+            Origin::Datacenter(Datacenter { range, copy, values, .. }) => {
+                values.seek_cells(arc).await?;
+                while let Some((key, cell)) = next_within(values, &range.0, &range.1).await? {
+                    copy.note(keys::read_cell(&key).map_err(damaged)?.column, &cell.bytes)
+                        .map_err(damaged)?;
+                }
+                values.seek_cells(arc).await?;
+            }
+        }
+        self.backup.seek_cells(arc).await
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<Item>, Error> {
+        match &mut self.of {
+            Origin::Table(table) => table.next(self.backup, self.selection).await,
+            Origin::Datacenter(datacenter) => datacenter.next(self.backup, self.selection).await,
+        }
+    }
+}
+
+impl Table<'_> {
+    async fn next(&mut self, backup: &mut Backup, selection: &Selection) -> Result<Option<Item>, Error> {
+        while let Some((key, cell)) = next_within(backup, &[], &self.end).await? {
+            let name = keys::read_cell(&key).map_err(damaged)?;
+            if !selection.has_row(&name.row) {
+                continue;
+            }
+            // The table of leases comes first.
+            if keys::is_of_leases(&key) {
+                if let Some((table, column)) =
+                    layout::marked(name.column).filter(|(table, _)| *table == self.name)
+                {
+                    self.marked.insert(keys::cell(table, name.position, &name.row, column), cell.version);
+                }
+            } else if name.table == self.name {
+                let is_ephemeral = self.marked.remove(&key[..]) == Some(cell.version);
+                let (row, column) = (name.row.into_owned(), name.column.to_owned());
+                return Ok(Some(Item { row, column, content: content(cell, 0), is_ephemeral }));
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl Datacenter {
+    async fn next(&mut self, backup: &mut Backup, selection: &Selection) -> Result<Option<Item>, Error> {
+        while let Some((record_key, record)) = next_within(backup, &self.range.0, &self.range.1).await? {
+            let column = keys::read_cell(&record_key).map_err(damaged)?.column;
+            let key = self.copy.key(column, &record.bytes).map_err(damaged)?;
+            let Some(key) = key.filter(|key| selection.has_consul_key(key.name)) else { continue };
+            let wanted = keys::cell(LEASE_TABLE, self.position, &self.row, &key.value_column);
+            let found = next_within(&mut self.values, &wanted, &self.range.1).await?;
+            let Some((_, value)) = found.filter(|(found, _)| *found == wanted) else {
+                return Err(Error::Damaged("a Consul key has no value".into()));
+            };
+            return Ok(Some(Item {
+                row: key.name.to_owned(),
+                column: KV_COLUMN.to_owned(),
+                content: content(value, key.flags),
+                is_ephemeral: key.is_ephemeral,
+            }));
+        }
+        Ok(None)
+    }
+}
+
+/// Copies the value. It is a slice of a chunk, so 500 scattered small values would keep 500 MiB alive.
+fn content(Cell { bytes, content_type, expires_at, .. }: Cell, flags: u64) -> Content {
+    Content { value: Bytes::copy_from_slice(&bytes), content_type, expires_at, flags }
+}
