@@ -49,7 +49,8 @@ pub(crate) fn find_mismatch(document: &Value, schema: &Value, value: &Value) -> 
                 members.find_map(|(name, _)| find_mismatch(document, wanted, &name.as_str().into()))
             }
             "required" => {
-                let missing = |name: &&Value| value.get(name.as_str().unwrap()).is_none();
+                let missing =
+                    |name: &&Value| value.is_object() && value.get(name.as_str().unwrap()).is_none();
                 wanted
                     .as_array()
                     .unwrap()
