@@ -71,6 +71,8 @@ async fn resume(coordinator: &Arc<Coordinator>) -> anyhow::Result<Option<Coordin
             tracing::error!(%error, "start the coordinator group");
             return pending().await;
         }
+        // The worker has just learned that this node is shut out, and `/readyz` says why.
+        Err(_) if node.is_fenced() => return pending().await,
         started => started?,
     };
     let initialized = group.is_initialized().await?;
