@@ -283,8 +283,7 @@ pub(super) async fn write_page(writer: &mut Writer, page: Page) -> Result<(), ba
 
 /// Reads a complete backup and its bases as a restore would, and marks it as verified.
 async fn read_back(job: &Job, key: Option<&Key>) -> Result<(), backup::Error> {
-    let (location, pace) =
-        (job.to.parse()?, job.bytes_per_second.map_or_else(Pace::by_processors, Pace::by_rate));
+    let (location, pace) = (job.to.parse()?, job.bytes_per_second.map_or_else(Pace::by_cpus, Pace::by_rate));
     Backup::open(&location, key).await?.verify_at(pace, |_| ()).await?;
     backup::mark_verified(&location).await
 }
@@ -384,7 +383,7 @@ impl Attempt<'_> {
         let writer = unfinished.insert(new.with_settings(cut.map.all_settings()));
         // An operator waits for a full backup, but the others are routine work.
         let is_routine = job.is_scheduled() || job.base.is_some();
-        let (mut began, mut pace) = (Instant::now(), Pace::by_processors());
+        let (mut began, mut pace) = (Instant::now(), Pace::by_cpus());
         while let Some(page) = cut.next_page().await.map_err(Stop::CutLost)? {
             let (cells, bytes, is_last) = (page.pairs.len() as u64, page.bytes, page.is_last);
             in_time(&job, write_page(writer, page)).await?;

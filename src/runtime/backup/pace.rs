@@ -1,16 +1,16 @@
-//! Slows a backup down, so that requests keep most of the processors.
+//! Slows a backup down, so that requests keep most of the CPUs.
 //!
-//! The processor time is estimated from the cells and bytes. It cannot be measured, because the work is
+//! The CPU time is estimated from the cells and bytes. It cannot be measured, because the work is
 //! spread over threads and nodes, and the elapsed time would include waiting for the destination.
 
 use std::{mem, num::NonZeroU64, thread::available_parallelism, time::Duration};
 
-/// The processor time for one pass over a cell, and over each of its bytes, in seconds.
-const CELL_SECONDS: f64 = 500e-9;
-const BYTE_SECONDS: f64 = 2e-9;
+/// The CPU time for one pass over a cell, and over each of its bytes, in seconds.
+const CELL_SECONDS: f64 = 1e-6;
+const BYTE_SECONDS: f64 = 3e-9;
 
-/// A backup may keep one of this many processors busy.
-const PROCESSORS_PER_BACKUP: f64 = 16.0;
+/// A backup may keep one of this many CPUs busy.
+const CPUS_PER_BACKUP: f64 = 16.0;
 
 /// The shortest pause. Timers are too coarse for shorter ones.
 const MIN_PACE_PAUSE: Duration = Duration::from_millis(10);
@@ -31,9 +31,9 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    pub(crate) fn by_processors() -> Self {
-        let processors = available_parallelism().map_or(1, usize::from);
-        let idle = (PROCESSORS_PER_BACKUP / processors as f64 - 1.0).max(0.0);
+    pub(crate) fn by_cpus() -> Self {
+        let cpus = available_parallelism().map_or(1, usize::from);
+        let idle = (CPUS_PER_BACKUP / cpus as f64 - 1.0).max(0.0);
         Self { per_cell: idle * CELL_SECONDS, per_byte: idle * BYTE_SECONDS, owed: 0.0 }
     }
 
