@@ -25,6 +25,7 @@ use super::{
     group::{observed, propose},
     merges,
     observations::PlanDigest,
+    schedule,
     splits::{self, SPLIT_TIMEOUT, SplitPosition},
     state::Coordinator,
 };
@@ -123,7 +124,9 @@ async fn round(
         match step {
             Step::Propose(command) => {
                 let command = match command {
-                    Command::Bootstrap { .. } => WithOptions::new(command, coordinator.settings.options()),
+                    Command::Bootstrap { .. } => {
+                        WithOptions::new(command, schedule::first_options(coordinator))
+                    }
                     _ => WithOptions::bare(command),
                 };
                 let reply = propose(group, &command, Instant::now() + PLAN_STEP_TIMEOUT).await?;
@@ -146,7 +149,9 @@ fn next_steps(coordinator: &Coordinator, group: &CoordinatorReplica) -> Vec<Step
             coordinator.observations.lock().forget_shards(|group| state.is_retired(group));
             coordinator.observations.lock().retain(map, |id| state.pinged().contains_key(id));
             let observed = observed(coordinator, &state, map, group, Instant::now());
-            plan::steps_under_load(map, &plan::Policy::default(), &observed, &coordinator.heats.lock())
+            let stays_full = |node: &NodeId| coordinator.observations.lock().stays_full(map, *node);
+            let full = map.workers.keys().copied().filter(stays_full).collect();
+            plan::next_steps(map, &plan::Policy::default(), &observed, &coordinator.heats.lock(), &full)
         }
     }
 }

@@ -78,6 +78,10 @@ pub(super) struct PlanDigest {
 /// A change of a disk's free space by this much leads to a new plan, bytes.
 const ROOM_STEP_BYTES: u64 = 64 << 20;
 
+/// A worker stays unfit to lead for this long after its disk was full. A disk at the threshold would
+/// otherwise send its leaderships back and forth.
+const FULL_DISK_COOLDOWN: Duration = Duration::from_secs(10);
+
 /// When a worker or a ping-only id was last heard.
 #[derive(Debug, Clone)]
 struct LastSeen {
@@ -95,6 +99,10 @@ struct LastHeartbeat {
     /// The running time when it was received.
     received_running: Duration,
     report: WorkerReport,
+    /// The running time since which every heartbeat has reported a full disk.
+    full_since: Option<Duration>,
+    /// When a heartbeat last reported one.
+    last_full: Option<Instant>,
 }
 
 /// A worker's report about itself, without its shards.
@@ -191,9 +199,14 @@ impl Observations {
         at: Timestamp,
     ) {
         let known = self.workers.get(&node).and_then(LastSeen::report).and_then(|report| report.offset_ms);
-        let report = WorkerReport { offset_ms: report.offset_ms.or(known), ..report };
+        let before = self.workers.get(&node).and_then(|last_seen| last_seen.heartbeat.as_ref());
+        let (is_full, received_running) = (report.room_bytes == Some(0), self.running.total());
+        let full_since = is_full.then(|| before.and_then(|it| it.full_since).unwrap_or(received_running));
+        let last_full = if is_full { Some(now) } else { before.and_then(|it| it.last_full) };
+        let unfit_to_lead = report.unfit_to_lead || last_full.is_some_and(|at| now < at + FULL_DISK_COOLDOWN);
+        let report = WorkerReport { offset_ms: report.offset_ms.or(known), unfit_to_lead, ..report };
         let replicas = report.replicas.clone();
-        let heartbeat = LastHeartbeat { received_at: now, received_running: self.running.total(), report };
+        let heartbeat = LastHeartbeat { received_at: now, received_running, report, full_since, last_full };
         let last = self.workers.insert(node, LastSeen { seen_at: now, at, heartbeat: Some(heartbeat) });
         let last = last.as_ref().and_then(LastSeen::report);
         self.changes += u64::from(last.is_none_or(|last| last.replicas != replicas));
@@ -307,11 +320,20 @@ impl Observations {
                 offset.is_some_and(|offset| clock_skew::excess(offset, median_clock_offset).is_some());
             let unfit = is_off || report.is_some_and(|report| report.unfit_to_lead);
             let is_heard = self.heartbeat_age(*node, now) < inactive_after;
-            let is_lost = self.suspected_for(*node, inactive_after, now) >= replace_after;
+            let is_lost = self.suspected_for(*node, inactive_after, now) >= replace_after
+                || self.stays_full(map, *node);
             let room = report.and_then(|report| report.room_bytes).map(|bytes| bytes / ROOM_STEP_BYTES);
             (*node, [is_heard, is_lost, unfit], room)
         };
         PlanDigest { since: self.since, changes: self.changes, workers: map.workers.keys().map(of).collect() }
+    }
+
+    /// Returns whether a worker's disk has been full for `replace_after`.
+    pub(super) fn stays_full(&self, map: &ClusterMap, node: NodeId) -> bool {
+        let since = self.workers.get(&node).and_then(|last_seen| last_seen.heartbeat.as_ref()?.full_since);
+        since.is_some_and(|since| {
+            millis(self.running.total().saturating_sub(since)) >= map.settings.replace_after_ms
+        })
     }
 
     /// Returns the median offset of the workers' clocks.

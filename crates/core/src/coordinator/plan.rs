@@ -7,7 +7,7 @@
 //! Never planned: a change of the members of a shard that is not initialized, that has no leader, that is
 //! being split, whose last change is still under way and will end, or whose new members could not serve it.
 //!
-//! [`steps`] costs O(shards · log). It runs when something has changed (the map, a worker's activity, a
+//! [`next_steps`] costs O(shards · log). It runs when something has changed (the map, a worker's activity, a
 //! shard's leader or voters), not on every tick.
 
 use std::{
@@ -19,7 +19,7 @@ use std::{
 use quoring_api::ids::{GroupId, KeyRange, NodeId, Position};
 
 #[allow(deprecated)]
-pub use super::released::steps;
+pub use super::released::{steps, steps_under_load};
 use super::{
     command::Command,
     observed::{Observed, ObservedShard, ObservedWorker},
@@ -89,12 +89,19 @@ pub enum Step {
 }
 
 /// Returns the next steps; none if everything is in place or under way. The shards that have load are placed
-/// by that load.
-pub fn steps_under_load(map: &ClusterMap, policy: &Policy, observed: &Observed, heats: &Heats) -> Vec<Step> {
+/// by that load. The disks of the workers in `full` have been full for `replace_after`, so their replicas are
+/// replaced as those of lost workers are.
+pub fn next_steps(
+    map: &ClusterMap,
+    policy: &Policy,
+    observed: &Observed,
+    heats: &Heats,
+    full: &BTreeSet<NodeId>,
+) -> Vec<Step> {
     if map.shards.is_empty() {
         return initial_placement(map, policy, observed).map(Step::Propose).into_iter().collect();
     }
-    let plan = Planner { map, policy, observed, heats };
+    let plan = Planner { map, policy, observed, heats, full };
     let initialized: Vec<GroupId> = plan.newly_initialized();
     if !initialized.is_empty() {
         // A placement proposed together with it would be for an epoch that this command ends.
@@ -156,7 +163,11 @@ struct Planner<'p> {
     policy: &'p Policy,
     observed: &'p Observed,
     heats: &'p Heats,
+    full: &'p BTreeSet<NodeId>,
 }
+
+/// The urgency of a move whose old worker is alive and stays.
+const BALANCE: u8 = 2;
 
 /// A change of a shard's members.
 struct Move {
@@ -257,7 +268,18 @@ impl Planner<'_> {
                 workers.silent.insert(*node);
             }
         }
+        // If nobody has room, placement must still know the full workers, to drop their surplus replicas.
+        if !workers.active.is_empty() {
+            workers.silent.retain(|node| !self.full.contains(node));
+        }
         workers
+    }
+
+    /// Returns the workers among `replicas` that have yet to get a shard, each with the shard's size.
+    fn copies(&self, group: GroupId, replicas: &[NodeId]) -> Vec<(NodeId, u64)> {
+        let Some(report) = self.report(group) else { return Vec::new() };
+        let newcomers = replicas.iter().filter(|node| !report.voters.contains(node));
+        newcomers.map(|node| (*node, report.bytes.unwrap_or(0))).collect()
     }
 
     /// Returns the target map for the shards that can change now, and where it differs from the present one.
@@ -306,7 +328,8 @@ impl Planner<'_> {
     fn replace_lost_newcomers(&self, shard: &mut Shard, workers: &Workers) {
         let Some(report) = self.report(shard.group) else { return };
         let lives = |node: &NodeId| is_active(self.observed, *node) || workers.silent.contains(node);
-        let stays = |node: &NodeId| lives(node) || report.voters.contains(node);
+        let stays =
+            |node: &NodeId| (lives(node) && !self.full.contains(node)) || report.voters.contains(node);
         let places = shard.replicas.len();
         shard.replicas.retain(stays);
         let lost = places - shard.replicas.len();
@@ -330,6 +353,8 @@ impl Planner<'_> {
             different.iter().filter_map(|start| self.as_move(*start, &target)).collect();
         moves.sort_by_key(|a_move| (a_move.urgency, a_move.start));
         let mut chosen = Vec::new();
+        let mut incoming: Vec<(NodeId, u64)> =
+            self.map.shards.values().flat_map(|shard| self.copies(shard.group, &shard.replicas)).collect();
         for a_move in moves {
             let room = self.policy.moves_max.saturating_sub(in_progress + chosen.len());
             if room == 0 || chosen.len() >= self.policy.changes_max {
@@ -338,7 +363,20 @@ impl Planner<'_> {
             let is_free = |node: &NodeId| {
                 burden.get(node).is_none_or(|count| *count < self.policy.moves_per_worker_max)
             };
-            if a_move.participants.iter().all(is_free) {
+            // Moves that together fill a worker's disk would all be taken back, and then be planned again.
+            let (from, to) = (&self.map.shards[&a_move.start], &target.shards[&a_move.start]);
+            let mut copies = self.copies(to.group, &to.replicas);
+            copies.retain(|(node, _)| !from.replicas.contains(node));
+            let fits = |(node, bytes): &(NodeId, u64)| {
+                let promised: u64 =
+                    incoming.iter().filter(|(to, _)| to == node).map(|(_, bytes)| bytes).sum();
+                let room = self.observed.workers.get(node).and_then(|worker| worker.room_bytes);
+                room.is_none_or(|room| room > promised + bytes)
+            };
+            if a_move.participants.iter().all(is_free)
+                && (a_move.urgency < BALANCE || copies.iter().all(fits))
+            {
+                incoming.extend(copies);
                 for node in &a_move.participants {
                     *burden.entry(*node).or_default() += 1;
                 }
@@ -444,7 +482,7 @@ impl Planner<'_> {
         let urgency = match from.replicas.iter().any(is_draining) {
             _ if is_repair => 0,
             true => 1,
-            false => 2,
+            false => BALANCE,
         };
         let participants = difference(&from.replicas, &to.replicas).into_iter().chain([leader]).collect();
         Some(Move { urgency, start, participants })

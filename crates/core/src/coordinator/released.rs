@@ -16,7 +16,7 @@ use quoring_api::{
 use super::{
     command::Command,
     observed::Observed,
-    plan::{Policy, Step, steps_under_load},
+    plan::{Policy, Step, next_steps},
     recovery::steps::Force,
     scaling::Heats,
     settings,
@@ -26,9 +26,15 @@ use super::{
 };
 use crate::{config::WithOptions, ring::map::ClusterMap};
 
-#[deprecated(since = "0.3.0", note = "use steps_under_load")]
+#[deprecated(since = "0.3.0", note = "use next_steps")]
 pub fn steps(map: &ClusterMap, policy: &Policy, observed: &Observed) -> Vec<Step> {
-    steps_under_load(map, policy, observed, &Heats::default())
+    next_steps(map, policy, observed, &Heats::default(), &Default::default())
+}
+
+/// Returns the next steps, which move no replica for its full disk.
+#[deprecated(since = "0.3.0", note = "use next_steps")]
+pub fn steps_under_load(map: &ClusterMap, policy: &Policy, observed: &Observed, heats: &Heats) -> Vec<Step> {
+    next_steps(map, policy, observed, heats, &Default::default())
 }
 
 impl State {

@@ -240,7 +240,7 @@ impl Cluster {
     }
 
     fn steps(&self) -> Vec<Step> {
-        plan::steps_under_load(self.map(), &self.policy, &self.observed, &Default::default())
+        plan::next_steps(self.map(), &self.policy, &self.observed, &Default::default(), &Default::default())
     }
 
     /// Executes the plan for some rounds, the last of which takes no effect yet. Returns whether it ended.

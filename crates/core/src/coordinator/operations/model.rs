@@ -113,7 +113,9 @@ impl Model {
             self.follow_map();
             let (epoch, policy) =
                 (self.map().epoch, if round < exact_rounds { &limited } else { &unlimited });
-            for step in plan::steps_under_load(self.map(), policy, &self.observed, &Default::default()) {
+            for step in
+                plan::next_steps(self.map(), policy, &self.observed, &Default::default(), &Default::default())
+            {
                 match step {
                     Step::Propose(command) => self.commit(&command)?,
                     Step::TransferLeader { group, to } => {

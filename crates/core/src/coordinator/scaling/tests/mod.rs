@@ -164,9 +164,13 @@ impl Cluster {
             });
             self.observed.shards = reports.collect();
             let epoch = self.map().epoch;
-            for step in
-                plan::steps_under_load(self.map(), &plan::Policy::default(), &self.observed, &self.rest.heats)
-            {
+            for step in plan::next_steps(
+                self.map(),
+                &plan::Policy::default(),
+                &self.observed,
+                &self.rest.heats,
+                &Default::default(),
+            ) {
                 match step {
                     plan::Step::Propose(command) => self.commit(command),
                     plan::Step::Split { group } => self.split(group, None),

@@ -23,6 +23,7 @@
 //! clock NODE MS, unfit NODE, room NODE BYTES    clock offset (0: right); disk unfit to lead; free space
 //! incomplete NODE, copies NODE [GROUP…]    its state is being rebuilt; its replicas, told under this map
 //! coordinates NODE [no]                    a worker with or without a replica of the coordinator group
+//! full [NODE…]                             the workers whose disks have been full for replace_after
 //! waited MS                                how long the first worker has waited
 //! lead NODE GROUP…                         sets the groups' leader; voters and learners stay
 //! voters GROUP NODE,…, learners GROUP NODE,…, leaderless GROUP…
@@ -43,7 +44,11 @@ mod merging;
 mod observing;
 mod showing;
 
-use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+    sync::Arc,
+};
 
 use quoring_api::{
     command::Timestamp,
@@ -70,6 +75,7 @@ struct Coordinators {
     /// The records as they would be on disk.
     disk: BTreeMap<Vec<u8>, Vec<u8>>,
     observed: Observed,
+    full: BTreeSet<NodeId>,
     at: u64,
 }
 
@@ -241,10 +247,10 @@ impl Coordinators {
         bound("moves", &mut policy.moves_max);
         bound("per_worker", &mut policy.moves_per_worker_max);
         bound("transfers", &mut policy.transfers_max);
-        let steps = plan::steps_under_load(self.map(), &policy, &self.observed, &Default::default());
+        let steps = plan::next_steps(self.map(), &policy, &self.observed, &Default::default(), &self.full);
         assert_eq!(
             steps,
-            plan::steps_under_load(self.map(), &policy, &self.observed, &Default::default()),
+            plan::next_steps(self.map(), &policy, &self.observed, &Default::default(), &self.full),
             "same input, same steps"
         );
         steps

@@ -38,6 +38,7 @@ impl Coordinators {
                 let seen = self.observed.workers.entry(NodeId(words.number())).or_default();
                 seen.clock_off_ms = Some(words.next().parse().unwrap()).filter(|off| *off != 0);
             }
+            "full" => self.full = words.rest().iter().map(|node| NodeId(node.parse().unwrap())).collect(),
             "room" => {
                 let seen = self.observed.workers.entry(NodeId(words.number())).or_default();
                 seen.room_bytes = Some(words.number());
