@@ -28,7 +28,14 @@ type Holds = BTreeSet<(Stage, u64)>;
 
 /// Holds up work by stage and group. Clones are the same gate; it is open at first.
 #[derive(Debug, Clone)]
-pub struct Gate(Arc<watch::Sender<Holds>>, Arc<AtomicBool>);
+pub struct Gate(Arc<watch::Sender<Holds>>, Arc<Disk>);
+
+/// The state of a simulated disk.
+#[derive(Debug, Default)]
+struct Disk {
+    is_full: AtomicBool,
+    is_reserve_used: AtomicBool,
+}
 
 impl Default for Gate {
     fn default() -> Gate {
@@ -58,11 +65,20 @@ impl Gate {
 
     /// Sets whether the disk has only its reserve left. A store with a gate does not measure the real disk.
     pub fn set_disk_full(&self, is_full: bool) {
-        self.1.store(is_full, Ordering::Relaxed);
+        self.1.is_full.store(is_full, Ordering::Relaxed);
     }
 
     pub(crate) fn is_disk_full(&self) -> bool {
-        self.1.load(Ordering::Relaxed)
+        self.1.is_full.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether the disk lacks its reserve, too, while it is full.
+    pub fn set_reserve_used(&self, is_used: bool) {
+        self.1.is_reserve_used.store(is_used, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_reserve_used(&self) -> bool {
+        self.1.is_reserve_used.load(Ordering::Relaxed)
     }
 
     /// Waits while the group's work at this stage is held.

@@ -306,6 +306,21 @@ impl Store {
         self.inner.disk_space.available_bytes()
     }
 
+    /// Makes [`Store::available_bytes`] 0 unless it exceeds `bytes`, which the program is waiting for.
+    pub fn set_needed_bytes(&self, bytes: u64) {
+        self.inner.disk_space.set_needed(bytes);
+    }
+
+    /// Returns all free bytes of the disk, when last measured. Unlimited for a store in memory.
+    pub fn free_bytes(&self) -> u64 {
+        self.inner.disk_space.last_free_bytes()
+    }
+
+    /// Returns the reserve in effect, which is at most half of the disk. It is 0 until the disk is measured.
+    pub fn reserve_bytes(&self) -> u64 {
+        self.inner.disk_space.reserve_bytes()
+    }
+
     /// Returns whether so few bytes are available that it is time to call [`Store::reclaim`].
     pub fn is_low_on_space(&self) -> bool {
         self.inner.disk_space.is_low()

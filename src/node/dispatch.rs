@@ -19,7 +19,7 @@ use super::{
     state::Node,
     storage::custody,
     worker::{
-        digests, merges, names,
+        digests, full_disk, merges, names,
         replicas::{any_replica, find_split_point, replica, transfer_leadership},
     },
 };
@@ -32,7 +32,7 @@ use crate::{
         rpc::{
             self, EncodedCall, Rpc as _,
             auth::PrepareAuth,
-            backup::{EndHolds, Mark, ReadPin, ReleasePins, RenewPins},
+            backup::{EndHolds, Mark, ReadPin, ReleasePins, RenewPins, TryDestination},
             coordinator::{Admit, GetBootstrapState, RequestPromise},
             load::{ReadCounters, SampleRequests},
             merge::{FillTarget, FreezeSource, StartTarget, WeighSource},
@@ -44,7 +44,10 @@ use crate::{
             },
             recovery::{DiscardLog, GiveUp, Inspect, Reach},
             settings::GetSupported,
-            shard::{self, FindSplitPoint, NeedsReplica, ResetTime, ShardQuery, TransferLeadership},
+            shard::{
+                self, FindSplitPoint, NeedsReplica, ReportFullReplicas, ResetTime, ShardQuery,
+                TransferLeadership,
+            },
             verify::{DescribeCopy, FenceReplica, HashReplica, PinReplicas, ReadCopy},
             watch::AwaitNews,
         },
@@ -194,6 +197,7 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         Mark(request) => backup::replica::mark(node, request, deadline).await,
         EndHolds(request) => backup::replica::end_holds(node, request, deadline).await,
         ReadPin(request) => backup::replica::read_pin(node, request).await,
+        TryDestination(trial) => Ok(roles.require_coordinator()?.destinations.try_here(trial, deadline).await),
         RenewPins(RenewPins(pin)) => {
             node.pins().renew(pin);
             Ok(())
@@ -224,6 +228,7 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         },
         ResetTime(ResetTime { group }) => replica(node, group)?.reset_time(deadline).await,
         FindSplitPoint(FindSplitPoint { group, key_range }) => find_split_point(node, group, key_range).await,
+        ReportFullReplicas(report) => full_disk::compare_sizes(node, report).await,
 
         WeighSource(WeighSource(source)) => merges::measure(node, source, deadline).await,
         StartTarget(order) => merges::start(&roles.require_worker()?.node, order).await,

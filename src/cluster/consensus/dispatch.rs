@@ -68,6 +68,9 @@ impl Host {
             method::APPEND | method::APPEND_WITH_GAPS => match self.read_append(from, method, body) {
                 Ok((session, replicated_index, request)) => {
                     group.signals.replicated_index.set(replicated_index);
+                    if let Err(why) = group.check_room_for(&request, &self.intake) {
+                        return reject(reply, why);
+                    }
                     group.sessions.push(&group.raft, &group.follower, from, session, request, reply);
                 }
                 Err(why) => reject(reply, why),

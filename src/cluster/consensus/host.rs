@@ -27,7 +27,7 @@ use tokio::{
 pub use super::proposer::timer::TimerKind;
 use super::{
     election::{failover, heartbeat::Heartbeats, ticker},
-    group::{Group, GroupContext, Groups},
+    group::{Group, GroupContext, Groups, Liveness as _},
     leadership_check::LeadershipChecks,
     machine::{AnyMachine, Attachment, Rules},
     proposer::timer::TimerQueue,
@@ -37,6 +37,7 @@ use super::{
         sender::Transport,
         signals::Signals,
     },
+    room::Intake,
     snapshot::{served_states::ServedStates, throttle::SnapshotThrottle, transfer::IncomingSnapshots},
     types::Raft,
 };
@@ -97,6 +98,7 @@ pub struct Host {
     sent_appends: SentAppends,
     outbox: Outbox,
     pub(super) inbox: Inbox,
+    pub(super) intake: Mutex<Intake>,
     pub(super) served_states: Arc<ServedStates>,
     attachment: OnceLock<Box<dyn Attachment>>,
     /// Groups that other members have called here in vain, up to [`MAX_MISSED_GROUPS`].
@@ -127,6 +129,7 @@ impl Host {
             sent_appends: SentAppends::default(),
             outbox: Outbox::default(),
             inbox: Inbox::default(),
+            intake: Mutex::default(),
             served_states: Arc::default(),
             attachment: OnceLock::new(),
             missed: Mutex::default(),
@@ -183,6 +186,11 @@ impl Host {
         self.throttle.refund(chunk.body.len());
         self.throttle.sent(began.elapsed());
         Ok(chunk)
+    }
+
+    /// Returns whether the disk of another member of a group here is full.
+    pub(crate) fn is_disk_full(&self, node: NodeId) -> bool {
+        self.heartbeats.is_disk_full(node)
     }
 
     /// Returns the clock of the node.

@@ -25,6 +25,8 @@ const LAGGING_GROUP_BYTES: u64 = 32 << 20;
 const LAGGING_NODE_BYTES: u64 = 1 << 30;
 /// Log bytes retained for lagging members, per group, however full the disk is.
 const MIN_LAGGING_BYTES: u64 = 1 << 20;
+/// Beside a full disk, lagging members get at least one part in this many of the reserve.
+const LAGGING_RESERVE_DIVISOR: u64 = 8;
 
 /// Behind a snapshot, the log may exceed [`LAGGING_GROUP_BYTES`] by this multiple of the state's size. A
 /// member that needs more takes data at less than half the rate of the writes, or its transfer was throttled.
@@ -153,13 +155,21 @@ impl Host {
     /// snapshot there, the next one purges the entries before it. Returns true if there should be another
     /// call soon.
     pub async fn compact(&self, limits: &LogLimits) -> Result<bool, Error> {
+        self.incoming_snapshots.review(|id| self.get(id).is_some());
         let log_state = |group: Arc<Group>| (self.log_state(&group), group);
         let mut logs: Vec<_> = self.all().into_iter().map(log_state).collect();
         let count = logs.len() as u64;
         // Lagging members get half of what is left, so that no write is rejected because of them.
         let held_bytes: u64 = logs.iter().map(|(log, _)| log.bytes).sum();
         let room_bytes = self.store().available_bytes().saturating_add(held_bytes) / 2;
-        logs.iter_mut().for_each(|(log, _)| log.room_bytes = Some(room_bytes));
+        let reserve_bytes = self.store().reserve_bytes().min(self.store().free_bytes());
+        for (log, group) in &mut logs {
+            // Equal disks fill up at almost the same time. The first one then lacks few entries, and has no
+            // space for a snapshot in their place.
+            let least = if group.has_full_disk() { reserve_bytes / LAGGING_RESERVE_DIVISOR } else { 0 };
+            let most = group.backlog_limit.load(Ordering::Relaxed).saturating_mul(count);
+            log.room_bytes = Some(room_bytes.max(least).min(most));
+        }
         self.bound_retention_by_state(&mut logs, limits).await;
         self.bound_retention_by_disk(&mut logs, limits);
         for (log, group) in &mut logs {

@@ -24,6 +24,7 @@ mod proposer;
 mod read_index;
 pub mod rebuild;
 mod replication;
+mod room;
 pub(crate) mod snapshot;
 mod staleness;
 pub mod types;
@@ -31,5 +32,6 @@ mod wire;
 
 pub(crate) use election::FAILOVER_TIMEOUT;
 pub(crate) use replication::ahead::AHEAD_FROM_BYTES;
+pub(crate) use room::{Admission, spare_bytes};
 
 pub use read_index::Confirmation;

@@ -19,7 +19,7 @@ use quoring_core::{
 };
 use tokio::{
     sync::OwnedSemaphorePermit,
-    time::{Instant, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 
 use super::{
@@ -32,7 +32,7 @@ use super::{
 };
 use crate::{
     cluster::{
-        consensus::{AHEAD_FROM_BYTES, host::Host},
+        consensus::{AHEAD_FROM_BYTES, Admission, host::Host},
         rpc::shard::{
             Consistency, Covered, QueryResponse, ShardQuery, is_added, is_command, is_consul, is_locked,
             is_step, is_wrong_shard,
@@ -46,6 +46,12 @@ use crate::{
 
 /// Interval at which a query that waits for changes checks that its replica still leads.
 pub(super) const WAIT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long a write waits for a full leader to hand over, or for a replica to catch up beside a full disk.
+const MAX_ROOM_WAIT: Duration = Duration::from_secs(2);
+
+/// Interval between its checks.
+const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns this node's replica of a shard, if it may serve.
 pub fn local_replica(
@@ -145,20 +151,36 @@ async fn subscribe(
     Ok(reply)
 }
 
-/// Proposes a command, unless it needs space that a replica lacks.
+/// Proposes a command, unless full disks forbid it.
 async fn propose(group: &ShardReplica, command: Bytes, deadline: Instant) -> Result<Bytes, Error> {
-    let is_full = group.has_full_disk();
     // A replica that meets a bad block while it applies a write stops, and serves nothing any more.
-    if is_full || group.has_corrupt_store() {
+    if group.room().growth != Admission::Pass || group.has_corrupt_store() {
         trace::enter(Phase::Read);
-        if grows(group, &command).await? && is_full {
-            return Err(Error::DiskFull(
-                "the disk of a worker that has this row is nearly full; delete data, or add disk space"
-                    .into(),
-            ));
-        }
+        let grows = grows(group, &command).await?;
+        Box::pin(wait_for_room(group, grows, deadline)).await?;
     }
     group.propose(command, deadline).await
+}
+
+async fn wait_for_room(group: &ShardReplica, grows: bool, deadline: Instant) -> Result<(), Error> {
+    trace::enter(Phase::Queue);
+    // The refusal has to reach the gateway before the deadline, or the outcome is unknown there.
+    let until = Instant::now() + MAX_ROOM_WAIT.min(deadline.saturating_duration_since(Instant::now()) / 2);
+    let why = loop {
+        let room = group.room();
+        match if grows { room.growth } else { room.others } {
+            Admission::Pass => return Ok(()),
+            Admission::Wait if Instant::now() < until => sleep(ROOM_POLL_INTERVAL).await,
+            Admission::Wait => {
+                break "a worker that has this row has a full disk, and too few replicas are up to date; add disk \
+                       space, start the workers that are down, or try again later";
+            }
+            Admission::Refuse => {
+                break "the disk of a worker that has this row is nearly full; delete data, or add disk space";
+            }
+        }
+    };
+    Err(Error::DiskFull(why.into()))
 }
 
 /// Returns whether a replica has applied the end of its restore.
@@ -230,6 +252,10 @@ pub(crate) async fn answer(
         }
         // A replica that is still being created would answer from no data, or from very old data.
         Consistency::Stale if !group.is_populated() => return Err(Error::WrongShard { epoch }),
+        // The data of a paused replica gets older without a bound.
+        Consistency::Stale if group.may_be_paused() => {
+            return Err(Error::NotLeader { leader: group.leader() });
+        }
         // Every 404 checks whether the table exists, and its response does not state the age of that answer.
         Consistency::Stale if matches!(query.released(), Ok(Query::HasTable { .. })) => None,
         // Determined before the state is read: the state can only be newer.

@@ -43,6 +43,17 @@ calls! {
     81 NeedsReplica => bool;
     82 ResetTime => u64;
     83 FindSplitPoint => Option<Position>;
+    84 ReportFullReplicas => ();
+}
+
+/// Tells a leader how much space the replicas on a full disk take. It needs cluster version 12.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReportFullReplicas {
+    pub(crate) node: NodeId,
+    /// The bytes of missed entries that each replica has space for.
+    pub(crate) backlog_bytes: u64,
+    /// The bytes of each replica.
+    pub(crate) sizes: Vec<(GroupId, u64)>,
 }
 
 /// Tells a shard's leader to transfer its leadership to another voter.

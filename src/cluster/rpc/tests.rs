@@ -397,8 +397,14 @@ fn calls_to_nodes_and_shards_have_fixed_bytes() {
         row(NeedsReplica { group, node, epoch: Epoch(5) }, "03 | 04 | 05", &true, "01"),
         row(ResetTime { group }, "03", &300, "ac02"),
         row(FindSplitPoint { group, key_range }, "03 | 04 05", &Some(Position(300)), "01 ac02"),
+        row(
+            shard::ReportFullReplicas { node, backlog_bytes: 5, sizes: vec![(group, 300)] },
+            "04 | 05 | 01 | 03 ac02",
+            &(),
+            "",
+        ),
     ];
-    assert_eq!(rows, [80, 81, 82, 83]);
+    assert_eq!(rows, [80, 81, 82, 83, 84]);
     assert_eq!(rows, shard::METHODS, "a call without a row");
 }
 

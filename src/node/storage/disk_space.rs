@@ -1,7 +1,7 @@
 //! Free space on this node's disk. The store keeps a reserve (`raft_store::Store::available_bytes`). Once
-//! only the reserve is left, the leaders of this node's shards accept no write that needs more space, and the
-//! store reclaims the space of all deleted data and purged entries. Otherwise it compacts only what is worth
-//! it, which is more while the node is idle.
+//! only the reserve is left, this node's replicas take no write that needs more space (`consensus::room`),
+//! and the store reclaims the space of all deleted data and purged entries. Otherwise it compacts only what
+//! is worth it, which is more while the node is idle.
 
 use std::{sync::Arc, time::Duration};
 
@@ -36,7 +36,7 @@ pub(in crate::node) async fn monitor(node: Arc<Node>) {
             if was_full {
                 // Deletes would free nothing that is pinned. A disk that is full can still be backed up.
                 node.pins().clear();
-                tracing::warn!("disk nearly full: writes that need more space are refused");
+                tracing::warn!("disk nearly full: the replicas here take no writes that need more space");
             } else {
                 tracing::info!("disk has free space again");
             }

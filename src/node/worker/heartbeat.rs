@@ -236,10 +236,13 @@ fn coordinates(node: &Node) -> bool {
     node.host.store().groups().contains(&GroupId::COORDINATOR.0)
 }
 
-/// Returns whether another worker should lead: the disk is slow, a part of the state cannot be read, or the
-/// node is about to stop.
+/// Returns whether another worker should lead: the disk is slow or full, a part of the state cannot be read,
+/// or the node is about to stop.
 fn is_unfit_to_lead(node: &Node) -> bool {
-    node.slow_disk.load(Ordering::Relaxed) || node.host.store().is_corrupted() || node.is_stopping()
+    node.slow_disk.load(Ordering::Relaxed)
+        || node.host.store().is_corrupted()
+        || node.host.store().available_bytes() == 0
+        || node.is_stopping()
 }
 
 /// Returns the heartbeat to send, or `None` if the node is not a member yet.

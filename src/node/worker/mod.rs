@@ -3,6 +3,7 @@
 
 mod datacenters;
 pub(super) mod digests;
+pub(super) mod full_disk;
 pub(super) mod heartbeat;
 mod lease_sweep;
 mod leases;
@@ -32,5 +33,7 @@ pub(super) async fn run(worker: Arc<Worker>) {
     tasks.spawn("settle transactions", transactions::run(worker.clone()));
     tasks.spawn("reap leases", leases::run(worker.clone()));
     tasks.spawn("maintain datacenters", datacenters::run(worker.clone()));
+    tasks.spawn("hand over from a full disk", full_disk::hand_over(node.clone()));
+    tasks.spawn("report full replicas", full_disk::report_sizes(node.clone()));
     heartbeat::run(worker).await;
 }

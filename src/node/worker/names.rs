@@ -10,7 +10,7 @@ use quoring_core::shard::names::{self, Progress};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    cluster::{replica::ShardReplica, rpc},
+    cluster::{consensus::Admission, replica::ShardReplica, rpc},
     node::state::{Node, RECONCILE_INTERVAL},
 };
 
@@ -76,7 +76,10 @@ async fn build(group: &ShardReplica) -> Result<bool, Error> {
     let end = Instant::now() + INDEX_TURN;
     let proposal: Proposal = Proposal::BuildIndex;
     // A replica that meets a bad block while it applies a step stops.
-    while group.holds().frozen().is_none() && !group.has_full_disk() && !group.has_corrupt_store() {
+    while group.holds().frozen().is_none()
+        && group.room().growth == Admission::Pass
+        && !group.has_corrupt_store()
+    {
         let began = Instant::now();
         if began >= end {
             return Ok(true);

@@ -493,8 +493,12 @@ impl FailureDetector {
     /// Returns whether too many voters have stopped responding for this leader to commit anything. A voter
     /// that was not asked yet counts as responding.
     pub(super) fn lost_quorum(&self, now: Instant, voters: &[BTreeSet<NodeId>]) -> bool {
-        let is_suspected = |node: &NodeId| self.sent.get(node).is_some_and(|sent| sent.is_suspected(now));
-        !has_quorum(voters, |node| !is_suspected(node))
+        !has_quorum(voters, |node| !self.suspects(now, *node))
+    }
+
+    /// Returns whether a node has stopped responding.
+    pub(super) fn suspects(&self, now: Instant, node: NodeId) -> bool {
+        self.sent.get(&node).is_some_and(|sent| sent.is_suspected(now))
     }
 }
 

@@ -12,12 +12,16 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quoring_api::ids::{GroupId, NodeId};
+use quoring_api::{
+    format::ClusterVersion,
+    ids::{GroupId, NodeId},
+};
 use tokio::time::Instant;
 
 use super::{
     HEARTBEAT_TIMEOUT,
     detector::{FailureDetector, Heartbeat, ReplicaState, VotedFor},
+    full_disks::FullDisks,
 };
 use crate::cluster::{
     consensus::{
@@ -29,6 +33,7 @@ use crate::cluster::{
 };
 
 /// The version of the sender's claims, and the claims; see [`FailureDetector::handle_heartbeat`].
+/// From cluster version 12, a list of the nodes with full disks follows, unless it is empty.
 type HeartbeatRequest = (u64, Option<Vec<(GroupId, u64)>>);
 
 /// The version of the claims that the receiver has, the groups in which the leader has to send an append, and
@@ -42,7 +47,7 @@ pub(crate) struct Heartbeats {
     /// Whether any node has stopped responding. If none has, no leader here needs to check whether it has
     /// lost its quorum.
     suspects_any: AtomicBool,
-    disk_full_peers: DiskFullPeers,
+    full_disks: FullDisks,
 }
 
 impl Heartbeats {
@@ -67,6 +72,7 @@ impl Heartbeats {
         voters: impl Fn(GroupId) -> BTreeSet<NodeId>,
     ) -> (Vec<GroupId>, Vec<Heartbeat>) {
         let now = Instant::now();
+        self.full_disks.expire(now);
         let mut detector = self.detector.lock();
         detector.set_corrupted(is_corrupted);
         self.suspects_any.store(detector.suspects_any(now), Ordering::Relaxed);
@@ -77,7 +83,12 @@ impl Heartbeats {
     pub(super) async fn send(&self, links: &Arc<Links>, heartbeat: Heartbeat) -> Vec<GroupId> {
         let (to, sent) = (heartbeat.to, Instant::now());
         let request: HeartbeatRequest = (heartbeat.version, heartbeat.claims);
-        let body = postcard::to_stdvec(&request).expect("plain data serializes and memory does not fail");
+        let full = self.full_disks.to_relay();
+        let body = match full.is_empty() || links.cluster_version() < Some(ClusterVersion::OPTIONS) {
+            true => postcard::to_stdvec(&request),
+            false => postcard::to_stdvec(&(request, full)),
+        };
+        let body = body.expect("plain data serializes and memory does not fail");
         let deadline = sent + HEARTBEAT_TIMEOUT;
         let ask = async {
             let conn = links.connection(&Peer::Node(to), ConnectionClass::Control, deadline).await?;
@@ -86,8 +97,8 @@ impl Heartbeats {
         };
         let response = ask.await.ok().and_then(|answer| wire::read::<HeartbeatResponse>(&answer).ok());
         self.detector.lock().handle_response(to, sent, response.as_ref().map(|(version, ..)| *version));
-        let (_, unconfirmed, is_disk_full) = response.unwrap_or_default();
-        self.disk_full_peers.record(to, is_disk_full);
+        let Some((_, unconfirmed, is_disk_full)) = response else { return Vec::new() };
+        self.full_disks.record(to, is_disk_full, Instant::now());
         unconfirmed
     }
 
@@ -99,9 +110,13 @@ impl Heartbeats {
         body: &[u8],
         is_disk_full: bool,
     ) -> Result<Bytes, Malformed> {
-        let (version, claims) = wire::read::<HeartbeatRequest>(body)?;
+        let ((version, claims), full) =
+            postcard::take_from_bytes::<HeartbeatRequest>(body).map_err(|_| Malformed)?;
         let mut response: HeartbeatResponse = (0, Vec::new(), is_disk_full);
         if let Some(node) = from.peer().node {
+            for other in wire::read::<Vec<NodeId>>(full).unwrap_or_default() {
+                self.full_disks.record_relayed(other, Instant::now());
+            }
             let claimed: Vec<GroupId> = claims.iter().flatten().map(|(group, _)| *group).collect();
             let conn = (from.id(), from.process());
             let ack = self.detector.lock().handle_heartbeat(Instant::now(), conn, node, version, claims);
@@ -134,38 +149,16 @@ impl Liveness for Heartbeats {
         self.detector.lock().is_led(Instant::now(), group.id, voted_for)
     }
 
-    fn has_full_disk(&self, group: &Group) -> bool {
-        self.disk_full_peers.contain_any(|| group.members().into_keys().collect())
-    }
-}
-
-/// Other nodes whose disks are full. The leader of a shard must not grow it beyond what the fullest of its
-/// members can take.
-#[derive(Debug, Default)]
-struct DiskFullPeers {
-    nodes: Mutex<BTreeSet<NodeId>>,
-    /// Whether `nodes` has any; if not, the lock is not needed.
-    any: AtomicBool,
-}
-
-impl DiskFullPeers {
-    /// Records what a node reported. A node that does not respond is removed: it takes no entries either.
-    fn record(&self, node: NodeId, is_full: bool) {
-        if !is_full && !self.any.load(Ordering::Relaxed) {
-            return;
-        }
-        let mut nodes = self.nodes.lock();
-        if is_full {
-            nodes.insert(node);
-        } else {
-            nodes.remove(&node);
-        }
-        self.any.store(!nodes.is_empty(), Ordering::Relaxed);
+    fn suspects(&self, node: NodeId) -> bool {
+        self.suspects_any.load(Ordering::Relaxed) && self.detector.lock().suspects(Instant::now(), node)
     }
 
-    /// Returns whether the disk of any of `members` is full. `members` is called only if any node's disk is.
-    fn contain_any(&self, members: impl FnOnce() -> BTreeSet<NodeId>) -> bool {
-        self.any.load(Ordering::Relaxed) && !self.nodes.lock().is_disjoint(&members())
+    fn knows_full_disk(&self) -> bool {
+        self.full_disks.any()
+    }
+
+    fn is_disk_full(&self, node: NodeId) -> bool {
+        self.full_disks.contains(node)
     }
 }
 
@@ -182,6 +175,7 @@ mod tests {
     #[test]
     fn beats_have_fixed_bytes() {
         check_message::<HeartbeatRequest>(&(300, Some(vec![(GroupId(3), 4)])), "ac02 | 01 | 01 | 03 04");
+        check_message::<(HeartbeatRequest, Vec<NodeId>)>(&((1, None), vec![NodeId(5)]), "01 | 00 | 01 05");
         check_message::<HeartbeatResponse>(&(300, vec![GroupId(3)], true), "ac02 | 01 03 | 01");
     }
 }

@@ -37,6 +37,9 @@ impl Group {
         if !status.voters.contains(&to) || matched + CAUGHT_UP_ENTRIES < status.last {
             return Err(Error::Refused(format!("node {to} has not caught up with group {}", self.id)));
         }
+        if self.signals.streams.is_paused(to) {
+            return Err(Error::Refused(format!("the disk of node {to} is full")));
+        }
         let vote = self.metrics(|metrics| metrics.vote);
         self.check_transferee(to, vote).await?;
         let hold = self.proposer.drain(Instant::now() + drain_time).await;

@@ -39,6 +39,7 @@
 mod campaign;
 mod detector;
 pub(crate) mod failover;
+mod full_disks;
 pub(crate) mod heartbeat;
 mod leadership_transfer;
 pub(crate) mod ticker;

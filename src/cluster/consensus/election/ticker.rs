@@ -1,5 +1,5 @@
-//! The task that checks all groups of a node at each tick: it sends the heartbeats, and campaigns where the
-//! failure detector decides so.
+//! The task that checks all groups of a node at each tick: it sends the heartbeats, pauses the members on
+//! full disks, and campaigns where the failure detector decides so.
 //!
 //! While no election is due, a tick touches plain memory only, and a heartbeat without claims is a few bytes
 //! for any number of groups.
@@ -70,10 +70,16 @@ pub(crate) async fn run(groups: Weak<Groups>, links: Arc<Links>, heartbeats: Arc
             spawn(send(groups.clone(), links.clone(), heartbeats.clone(), heartbeat));
         }
         ticks += 1;
-        let due = |replica: &ReplicaState| {
-            replica.leads && (replica.group.0 + ticks).is_multiple_of(ticks_per_raft_heartbeat)
+        let due = |group: &Group, replica: &ReplicaState| {
+            // A member whose pause ends may lack only the commit index, which no append would bring.
+            let has_resumed = group.update_pauses();
+            replica.leads
+                && (has_resumed || (replica.group.0 + ticks).is_multiple_of(ticks_per_raft_heartbeat))
         };
-        for (group, _) in all.iter().zip(&replicas).filter(|(_, replica)| due(replica)) {
+        for (group, replica) in all.iter().zip(&replicas) {
+            if !due(group, replica) {
+                continue;
+            }
             // In its own task: a stalled group must not delay the heartbeats. Fails only if the group has
             // stopped.
             let raft = group.raft.clone();

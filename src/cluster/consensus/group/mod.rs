@@ -1,6 +1,7 @@
 //! One Raft group on this node: the interface for the layers above.
 
 mod counters;
+mod full_disks;
 pub(crate) mod recovery;
 
 use std::{
@@ -15,7 +16,7 @@ use std::{
 
 use bytes::Bytes;
 use openraft::{RaftState, ServerState, async_runtime::watch::WatchReceiver, errors::Fatal};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use quoring_api::{
     command::Timestamp,
     error::Error,
@@ -75,6 +76,10 @@ pub struct Group {
     pub(super) signals: Signals,
     pub(super) staleness: Staleness,
     liveness: Arc<dyn Liveness>,
+    /// For full members that gain space by catching up: the index up to which they are not paused.
+    catch_up_to: Mutex<BTreeMap<NodeId, u64>>,
+    /// The bytes of missed entries that a full member has space for; unlimited if none has said so.
+    pub(super) backlog_limit: AtomicU64,
     /// Held while this replica answers a vote request, and while it checks that it has not voted and starts
     /// its own election. Otherwise it could depose the candidate that it has just helped to elect.
     pub(super) vote_lock: tokio::sync::Mutex<()>,
@@ -103,8 +108,14 @@ pub(super) trait Liveness: Send + Sync {
     /// Returns whether this replica leads, or has lately heard from its leader.
     fn hears_leader(&self, group: &Group) -> bool;
 
-    /// Returns whether the disk of any other member is full.
-    fn has_full_disk(&self, group: &Group) -> bool;
+    /// Returns whether a node has stopped responding to this one's heartbeats.
+    fn suspects(&self, node: NodeId) -> bool;
+
+    /// Returns whether the disk of any other node may be full. This takes no lock.
+    fn knows_full_disk(&self) -> bool;
+
+    /// Returns whether the disk of another node is full.
+    fn is_disk_full(&self, node: NodeId) -> bool;
 }
 
 /// State shared by all groups of a node.
@@ -193,6 +204,8 @@ impl Group {
             signals,
             staleness: Staleness::default(),
             liveness,
+            catch_up_to: Mutex::default(),
+            backlog_limit: AtomicU64::new(u64::MAX),
             vote_lock: tokio::sync::Mutex::default(),
             transfer_term: AtomicU64::new(0),
             clock,
@@ -299,7 +312,9 @@ impl Group {
         // A lagging voter may not need the command for long. A healthy one confirms a few entries late.
         let Status { voters, matched, commit, .. } = self.status();
         let has_caught_up = |voter: &NodeId| {
-            *voter != self.me && matched.get(voter).is_some_and(|index| index + CAUGHT_UP_ENTRIES >= commit)
+            *voter != self.me
+                && !self.signals.streams.is_paused(*voter)
+                && matched.get(voter).is_some_and(|index| index + CAUGHT_UP_ENTRIES >= commit)
         };
         let followers = voters.into_iter().filter(has_caught_up).collect();
         let to = Recipients { group: self.id, me: self.me, voters: self.voter_sets(), followers };
@@ -444,12 +459,6 @@ impl Group {
     /// Returns how far the slowest snapshot that this replica sends is, if it sends any.
     pub(crate) fn snapshot_sent_bytes(&self) -> Option<u64> {
         self.signals.retention.sent_bytes()
-    }
-
-    /// At the leader: returns whether the disk of any member, this one included, has no room left for more
-    /// data.
-    pub fn has_full_disk(&self) -> bool {
-        self.store.available_bytes() == 0 || self.liveness.has_full_disk(self)
     }
 
     /// Returns whether this node knows of damage to its store.

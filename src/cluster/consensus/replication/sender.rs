@@ -1,6 +1,9 @@
 //! The sending side of Raft messages: openraft's network traits over [`crate::cluster::peer`].
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::{
@@ -11,7 +14,7 @@ use futures_util::{
 use openraft::{
     OptionalSend, RaftNetworkFactory, RaftNetworkV2,
     base::{BoxFuture, BoxStream},
-    errors::{NetworkError, ReplicationClosed, StreamingError},
+    errors::{NetworkError, ReplicationClosed, StreamingError, Unreachable},
     network::{RPCOption, stream_append_sequential},
     raft::{TransferLeaderRequest, TransferLeaderResponse},
 };
@@ -96,6 +99,14 @@ impl Transport {
 }
 
 impl Sender {
+    /// Fails for a paused member, so that openraft backs off as it does from a dead one.
+    fn check_not_paused(&self) -> Result<(), Unreachable<TypeConfig>> {
+        if self.signals.streams.is_paused(self.member) {
+            return Err(Unreachable::from_string("the member's disk is full"));
+        }
+        Ok(())
+    }
+
     async fn ask<T: DeserializeOwned>(&self, method: u8, body: Bytes) -> Result<T, RpcError> {
         let deadline = Instant::now() + CONTROL_TIMEOUT;
         open(self.links.call(&self.to, ConnectionClass::Control, method, body, deadline).await)
@@ -103,7 +114,7 @@ impl Sender {
 }
 
 fn outrun_error() -> RpcError {
-    NetworkError::from_string("the entries that the member lacks are purged").into()
+    NetworkError::from_string("the entries that the member lacks are purged, or its disk is full").into()
 }
 
 impl RaftNetworkV2<TypeConfig> for Sender {
@@ -137,6 +148,7 @@ impl RaftNetworkV2<TypeConfig> for Sender {
             let Some(first) = input.next().await else {
                 return Ok::<BoxStream<'s, _>, _>(Box::pin(stream::empty()));
             };
+            self.check_not_paused().map_err(RpcError::from)?;
             // One session stays on one connection, whose order is the session's order.
             let deadline = Instant::now() + CONTROL_TIMEOUT;
             let conn = self.links.connection(&self.to, ConnectionClass::Main, deadline).await;
@@ -186,6 +198,7 @@ impl RaftNetworkV2<TypeConfig> for Sender {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse, StreamingError<TypeConfig>> {
+        self.check_not_paused()?;
         let covered = snapshot.meta.last_log_id.map_or(0, |last| last.index);
         let sending = self.signals.retention.begin(self.member, covered);
         // An urgent snapshot is not throttled.
@@ -194,7 +207,10 @@ impl RaftNetworkV2<TypeConfig> for Sender {
             closed = cancel => Err(closed.into()),
             result = transfer::send(&self.links, throttle, &sending, &self.to, self.group, vote, snapshot) => {
                 result.inspect_err(|error| {
-                    metrics::counter!(SNAPSHOT_FAILURES_TOTAL).increment(1);
+                    // A full disk has an alert of its own.
+                    if !self.signals.has_full_peer.load(Ordering::Relaxed) {
+                        metrics::counter!(SNAPSHOT_FAILURES_TOTAL).increment(1);
+                    }
                     if let Some(omitted) = self.throttle.failures.pass() {
                         tracing::warn!(group = %self.group, to = %self.member, %error, omitted, "send a snapshot");
                     }

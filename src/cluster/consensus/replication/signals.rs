@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicU64, Ordering},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use quoring_api::ids::NodeId;
@@ -18,6 +18,8 @@ pub(crate) struct Signals {
     pub(crate) sent_commit: SentCommit,
     pub(crate) retention: Retention,
     pub(crate) streams: Streams,
+    /// Whether the disk of another member is full.
+    pub(crate) has_full_peer: Arc<AtomicBool>,
     /// The index of the last purge that compaction has asked for.
     pub(crate) wanted_purge: Arc<AtomicU64>,
     /// Shared by all groups of the node.

@@ -1,10 +1,15 @@
-//! The open streams of appends of one group, so that a purge can end those that hold it up.
+//! The open streams of appends of one group, so that a purge can end those that hold it up, and the members
+//! that get no stream because their disks are full.
 //!
 //! openraft postpones a purge while any stream still has to send one of its entries. A member that is slow
 //! but answers keeps its stream open for ever. Once that stream has failed, openraft purges, finds that the
 //! member lacks purged entries, and sends it a snapshot. To Raft, this is a broken connection.
 
-use std::{collections::BTreeMap, future::pending, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::pending,
+    sync::Arc,
+};
 
 use parking_lot::Mutex;
 use quoring_api::ids::NodeId;
@@ -12,13 +17,16 @@ use tokio::sync::oneshot;
 
 /// Clones share their state.
 #[derive(Clone, Default)]
-pub(crate) struct Streams(Arc<Mutex<BTreeMap<NodeId, oneshot::Sender<()>>>>);
+pub(crate) struct Streams {
+    open: Arc<Mutex<BTreeMap<NodeId, oneshot::Sender<()>>>>,
+    paused: Arc<Mutex<BTreeSet<NodeId>>>,
+}
 
 impl Streams {
     /// Registers the stream to a member. The future ends when that stream has to.
     pub(super) fn open(&self, member: NodeId) -> impl Future<Output = ()> + Send + use<> {
         let (sender, receiver) = oneshot::channel();
-        let mut streams = self.0.lock();
+        let mut streams = self.open.lock();
         streams.retain(|_, sender| !sender.is_closed());
         streams.insert(member, sender);
         async move {
@@ -29,9 +37,24 @@ impl Streams {
         }
     }
 
+    /// Pauses exactly these members, and returns whether that ends the pause of another one.
+    pub(crate) fn pause(&self, members: BTreeSet<NodeId>) -> bool {
+        let mut paused = self.paused.lock();
+        let before = std::mem::replace(&mut *paused, members);
+        for member in &*paused {
+            self.end(*member);
+        }
+        !before.is_subset(&paused)
+    }
+
+    /// Returns whether a member is to get no entries and no new snapshot.
+    pub(crate) fn is_paused(&self, member: NodeId) -> bool {
+        self.paused.lock().contains(&member)
+    }
+
     /// Ends the stream to a member, and returns whether there was one.
     pub(crate) fn end(&self, member: NodeId) -> bool {
-        let stream = self.0.lock().remove(&member);
+        let stream = self.open.lock().remove(&member);
         stream.is_some_and(|stream| stream.send(()).is_ok())
     }
 }

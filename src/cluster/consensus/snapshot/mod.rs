@@ -1,5 +1,6 @@
 //! Snapshots of a group's state, for members that need log entries which are purged.
 
+mod misfits;
 pub(crate) mod retention;
 pub(crate) mod served_states;
 pub(crate) mod throttle;

@@ -3,7 +3,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -19,16 +22,20 @@ use raft_store::{
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
-use super::{retention::RetentionGuard, throttle::SnapshotThrottle};
+use super::{misfits::Misfits, retention::RetentionGuard, throttle::SnapshotThrottle};
 use crate::{
     cluster::{
         consensus::{
+            room,
             types::{Raft, Snapshot, SnapshotResponse, Vote},
             wire::{self, Answer, method},
         },
         peer::{CallError, ConnectionClass, Links, Peer},
     },
-    runtime::metrics::{SNAPSHOT_RECEIVED_BYTES_TOTAL, SNAPSHOT_SENT_BYTES_TOTAL},
+    runtime::{
+        metrics::{SNAPSHOT_RECEIVED_BYTES_TOTAL, SNAPSHOT_SENT_BYTES_TOTAL},
+        tasks::spawn_blocking,
+    },
 };
 
 /// Timeout of one chunk: it is written to disk before it is answered.
@@ -48,6 +55,8 @@ const MAX_INCOMING_SNAPSHOTS: usize = 8;
 
 /// Idle time after which an incoming transfer is dropped.
 const INCOMING_SNAPSHOT_IDLE: Duration = Duration::from_secs(120);
+
+const NO_SPACE_FOR_SNAPSHOT: &str = "this node's disk has no space for it";
 
 /// The first message of a transfer: the id of the sender's snapshot, and its contents.
 #[derive(Debug, Serialize, Deserialize)]
@@ -168,7 +177,8 @@ pub(crate) type InstallGuard =
 pub(crate) struct IncomingSnapshots {
     pub(crate) guard: OnceLock<InstallGuard>,
     store: Store,
-    current: Mutex<BTreeMap<TransferKey, Arc<IncomingSnapshot>>>,
+    current: Arc<Mutex<BTreeMap<TransferKey, Arc<IncomingSnapshot>>>>,
+    misfits: Arc<Mutex<Misfits>>,
 }
 
 struct IncomingSnapshot {
@@ -176,21 +186,34 @@ struct IncomingSnapshot {
     forks: Vec<GroupId>,
     sink: tokio::sync::Mutex<SnapshotSink>,
     touched: Mutex<Instant>,
+    began: Instant,
+    /// The space that it could use then. Its files are compressed, so more than that may arrive.
+    spare_bytes: u64,
+    received_bytes: AtomicU64,
 }
 
 impl IncomingSnapshots {
     pub(crate) fn new(store: Store) -> Self {
-        Self { guard: OnceLock::new(), store, current: Mutex::default() }
+        Self { guard: OnceLock::new(), store, current: Arc::default(), misfits: Arc::default() }
+    }
+
+    /// Drops the transfers that their senders have given up, as their files may be what keeps the disk full.
+    /// Tells the store how much room the snapshots need that did not fit. Call it periodically.
+    pub(crate) fn review(&self, runs: impl Fn(GroupId) -> bool) {
+        let room = self.store.free_bytes().saturating_sub(self.store.reserve_bytes());
+        self.store.set_needed_bytes(self.misfits.lock().review(Instant::now(), room, runs));
+        self.current.lock().retain(|_, incoming| incoming.touched.lock().elapsed() < INCOMING_SNAPSHOT_IDLE);
     }
 
     /// Begins a transfer, or resumes the one that was interrupted.
     pub(crate) fn begin(&self, key: TransferKey, body: &[u8]) -> Answer<ResumePosition> {
         let begin: Begin = wire::read(body)?;
-        if self.store.available_bytes() == 0 {
-            return Err("this node's disk has no space for it".into());
+        let now = Instant::now();
+        self.review(|_| true);
+        if self.misfits.lock().holds_back(key.0, now) {
+            return Err(NO_SPACE_FOR_SNAPSHOT.into());
         }
         let mut current = self.current.lock();
-        current.retain(|_, incoming| incoming.touched.lock().elapsed() < INCOMING_SNAPSHOT_IDLE);
         if let Some(incoming) = current.get(&key)
             && incoming.source == begin.source
             && let Ok(sink) = incoming.sink.try_lock()
@@ -208,7 +231,10 @@ impl IncomingSnapshots {
             source: begin.source,
             forks,
             sink: tokio::sync::Mutex::new(sink),
-            touched: Mutex::new(Instant::now()),
+            touched: Mutex::new(now),
+            began: now,
+            spare_bytes: room::spare_bytes(self.store.free_bytes(), self.store.reserve_bytes()),
+            received_bytes: AtomicU64::new(0),
         };
         current.insert(key, Arc::new(incoming));
         Ok(first)
@@ -221,7 +247,19 @@ impl IncomingSnapshots {
         body: Bytes,
     ) -> impl Future<Output = Answer<ResumePosition>> + use<> {
         let incoming = self.current.lock().get(&key).cloned();
-        async move { incoming.ok_or("no transfer of this snapshot is in progress")?.take(body).await }
+        let (store, current, misfits) = (self.store.clone(), self.current.clone(), self.misfits.clone());
+        async move {
+            let incoming = incoming.ok_or("no transfer of this snapshot is in progress")?;
+            let step = body.len() as u64;
+            let bytes = incoming.received_bytes.fetch_add(step, Ordering::Relaxed) + step;
+            if has_space(&store, step, bytes).await {
+                return incoming.take(body).await;
+            }
+            // This deletes its files.
+            current.lock().retain(|_, other| !Arc::ptr_eq(other, &incoming));
+            misfits.lock().record(key.0, bytes.min(incoming.spare_bytes), incoming.began, Instant::now());
+            Err(NO_SPACE_FOR_SNAPSHOT.into())
+        }
     }
 
     /// Ends the transfer that is under way at the time of this call, and installs the snapshot.
@@ -232,6 +270,8 @@ impl IncomingSnapshots {
         body: Bytes,
     ) -> impl Future<Output = Answer<SnapshotResponse>> + use<> {
         let incoming = self.current.lock().remove(&key);
+        // This snapshot did fit. It may have taken the space of the others, and now frees its old state.
+        *self.misfits.lock() = Misfits::default();
         let guard = self.guard.get().zip(incoming.as_ref());
         let allowed = guard.map(|(guard, incoming)| guard(key.0, key.1, incoming.forks.clone()));
         async move {
@@ -241,6 +281,16 @@ impl IncomingSnapshots {
             install(raft, incoming, body).await
         }
     }
+}
+
+/// Returns whether the disk can take a chunk of `step` bytes, with which a snapshot has `whole` bytes.
+async fn has_space(store: &Store, step: u64, whole: u64) -> bool {
+    if store.is_low_on_space() {
+        // Chunks come faster than the regular measurements. If this one fails, the last one holds.
+        let store = store.clone();
+        let _ = spawn_blocking(move || store.measure_disk_space()).await;
+    }
+    room::may_catch_up(store.free_bytes(), store.reserve_bytes(), step, whole)
 }
 
 fn resume_position(sink: &SnapshotSink) -> ResumePosition {
