@@ -25,6 +25,8 @@ pub(crate) enum Fault {
     SlowFollower,
     /// A worker's disk has no room for a while.
     SmallDisk,
+    /// The same until its replicas may be replaced, and in some cases without its reserve.
+    FullDisk,
     CompactLogs,
     /// Changes of the cluster.
     SplitShard,

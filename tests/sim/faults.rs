@@ -250,10 +250,13 @@ impl Faults {
                 (0..world.nodes.len()).for_each(|from| world.net.set_rate(from, one, Some(rate)));
                 self.undo.push((until, Undo::Rate(one)));
             }
-            Fault::SmallDisk => {
+            Fault::SmallDisk | Fault::FullDisk => {
+                let is_long = kind == Fault::FullDisk;
+                let duration_ms = if is_long { self.rng.random_range(DOWN_LONG_MS) } else { duration_ms };
+                world.nodes[one].gate().set_reserve_used(is_long && self.rng.random_bool(0.3));
                 world.log_event(format!("the disk of {} is full for {duration_ms} ms", name(world, one)));
                 world.nodes[one].gate().set_disk_full(true);
-                self.undo.push((until, Undo::Room(one)));
+                self.undo.push((world.now + duration_ms, Undo::Room(one)));
             }
             Fault::CompactLogs => self.compact_logs(one, world),
             Fault::SplitShard => self.split_shard(world),

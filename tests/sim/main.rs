@@ -19,6 +19,7 @@
 mod aborted_transfers;
 mod aimed;
 mod backup_cuts;
+mod backup_schedule;
 mod bootstrap;
 mod both_roles;
 mod clients;
@@ -34,6 +35,7 @@ mod failover;
 mod fault_kinds;
 mod faults;
 mod forwarded_reads;
+mod full_disks;
 mod injected_bugs;
 mod invariants;
 mod last_copies;

@@ -9,7 +9,7 @@ pub(crate) use super::seeds::seeds;
 use super::{
     damage,
     fault_kinds::{self, Fault},
-    lost_majorities,
+    full_disks, lost_majorities,
     run::{Plan, Report, WRONG_OFF_MS, replicas, run},
     seeds::{PlanName, are_representative, for_plan},
     transactions::Load,
@@ -237,6 +237,35 @@ fn slow_followers_and_small_disks() {
     };
     let tally = all(PlanName::Scarcity, "slow_followers_and_small_disks", plan);
     assert!(!are_representative() || tally.snapshots > 0, "{tally:?}");
+}
+
+#[test]
+fn full_disks_while_the_cluster_changes() {
+    let plan = |seed: u64| Plan {
+        spec: Spec { shards: 2, replication: [3, 1, 2, 3][seed as usize % 4], ..Spec::random(seed) },
+        faults: [fault_kinds::with_changes(), vec![Fault::FullDisk; 12], vec![Fault::CompactLogs; 4]]
+            .concat(),
+        faults_ms: 10_000,
+        clients: 3,
+        ..Plan::default()
+    };
+    all(PlanName::FullDisks, "full_disks_while_the_cluster_changes", plan);
+}
+
+#[test]
+fn writes_follow_the_majority_with_room() {
+    for seed in for_plan(PlanName::Room) {
+        let mut world = World::new(seed, full_disks::spec(seed)).unwrap();
+        if let Err(failure) = full_disks::play(&mut world, seed) {
+            panic!(
+                "plan Room, seed {seed}: {failure}\nthe last events:\n{}{}\
+                 again: SIM_SEED={seed} cargo test --test sim majority_with_room -- --nocapture",
+                world.events(),
+                replicas(&world)
+            );
+        }
+        println!("Room, seed {seed}: {} ms", world.now);
+    }
 }
 
 #[test]

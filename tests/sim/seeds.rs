@@ -25,6 +25,8 @@ pub(crate) enum PlanName {
     Clones,
     Recoveries,
     Scarcity,
+    FullDisks,
+    Room,
 }
 
 /// Seeds that once failed: the plan, the seed, and the bug. Add the seed here when you fix what it found.

@@ -1,8 +1,9 @@
 //! Disks that fill up: the nodes keep running, and deletes make room again.
 
-use std::time::Duration;
+use std::{fs, path::PathBuf, time::Duration};
 
 use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use serde_json::json;
 
 use crate::harness::{Cluster, HEAL, Http, Node, Response, Spec, can_mount, decided, eventually};
@@ -13,7 +14,7 @@ const DISK_MIB: usize = 384;
 const VALUE_BYTES: usize = 1 << 20;
 
 /// Starts a cluster in which each worker keeps its directory on a small disk of its own, which only its
-/// process sees.
+/// process sees. The test reaches it through a link.
 async fn cluster_on_small_disks() -> Cluster {
     let spec = Spec {
         coordinators: 1,
@@ -23,10 +24,13 @@ async fn cluster_on_small_disks() -> Cluster {
     };
     let mut cluster = Cluster::unstarted("room", spec).await;
     for worker in cluster.nodes.iter_mut().skip(1) {
-        std::fs::create_dir_all(&worker.dir).unwrap();
-        use_small_disk(worker, "true");
+        fs::create_dir_all(&worker.dir).unwrap();
+        use_small_disk(worker, "ln -s \"/proc/$$/root$0\" \"$0.inside\"");
     }
     cluster.restart_all().await;
+    for worker in cluster.workers() {
+        fs::copy(on_disk(worker, "id"), worker.dir.join("id")).unwrap();
+    }
     cluster
 }
 
@@ -60,6 +64,94 @@ async fn until_pinned(cluster: &Cluster, wanted: fn(usize) -> bool) {
         if wanted(count) { Ok(()) } else { Err(count.to_string()) }
     })
     .await;
+}
+
+/// Returns the path of a file on a worker's small disk.
+fn on_disk(worker: &Node, name: &str) -> PathBuf {
+    worker.dir.with_extension("inside").join(name)
+}
+
+/// Acts as another program that takes all but the reserve of a worker's disk, and 16 MiB of that.
+async fn fill(worker: &Node) {
+    let file = fs::File::create(on_disk(worker, "filler")).unwrap();
+    let disk = fstatvfs(&file).unwrap();
+    // The node can free most of its WAL, and has to stay full then.
+    let wal = fs::read_dir(on_disk(worker, "wal")).unwrap();
+    let wal_bytes: u64 = wal.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum();
+    let left = (DISK_MIB as u64 / 2 - 16) << 20;
+    fallocate(&file, FallocateFlags::empty(), 0, disk.f_bavail * disk.f_frsize + wal_bytes - left).unwrap();
+    until_full(worker, true).await;
+}
+
+async fn until_full(worker: &Node, wanted: bool) {
+    eventually("the disk's room changes", 2 * HEAL, async || {
+        let is_full = worker.http().get("/metrics").await.text().contains("\nquoring_store_room_bytes 0\n");
+        if is_full == wanted { Ok(()) } else { Err(format!("{} is full: {is_full}", worker.port)) }
+    })
+    .await;
+}
+
+/// Tries new keys until one gets this status.
+async fn until_new_keys_get(node: Http, wanted: u16) {
+    eventually("the status of new keys changes", 2 * HEAL, async || {
+        let status = put(node, rand::random::<u32>() as usize + DISK_MIB, 1).await;
+        if status == wanted { Ok(()) } else { Err(status.to_string()) }
+    })
+    .await;
+}
+
+/// The first disk's replica falls behind the purged log. No filler is ever removed, so only deletes make
+/// room, and they have to reach that replica, too.
+#[tokio::test]
+async fn a_majority_with_room_goes_on_and_deletes_free_every_disk() {
+    if !can_mount() {
+        return;
+    }
+    let cluster = cluster_on_small_disks().await;
+    for key in 0..64 {
+        assert_eq!(put(cluster.any(), key, VALUE_BYTES).await, 200);
+    }
+    let (first, others) = cluster.leader_and_followers("room-0").await;
+    fill(first).await;
+    let node = first.http();
+    for key in 64..104 {
+        assert_eq!(put(node, key, VALUE_BYTES).await, 200, "beside one full disk");
+    }
+    node.get("/kv/room-100?consistency=stale").await.is(200);
+
+    fill(others[0]).await;
+    until_new_keys_get(node, 507).await;
+    for key in 1..104 {
+        node.delete(format!("/kv/room-{key}")).await.is(200);
+    }
+    until_new_keys_get(node, 200).await;
+    until_full(first, false).await;
+    until_full(others[0], false).await;
+
+    others[1].kill();
+    until_new_keys_get(node, 200).await;
+    assert_eq!(decided(node.get("/kv/room-0")).await.is(200).body.len(), VALUE_BYTES);
+    decided(node.get("/kv/room-1")).await.is(404);
+}
+
+/// The shard never needs the full replica, so only its smaller size ends the pause.
+#[tokio::test]
+#[ignore = "waits for compactions: .ci/test release"]
+async fn deletes_free_the_disk_of_a_paused_replica() {
+    if !can_mount() {
+        return;
+    }
+    let cluster = cluster_on_small_disks().await;
+    for key in 0..80 {
+        if key == 64 {
+            fill(cluster.worker(0)).await;
+        }
+        assert_eq!(put(cluster.any(), key, VALUE_BYTES).await, 200);
+    }
+    for key in 1..80 {
+        cluster.any().delete(format!("/kv/room-{key}")).await.is(200);
+    }
+    until_full(cluster.worker(0), false).await;
 }
 
 /// A full disk must not end the node at every start.
@@ -141,8 +233,8 @@ async fn a_node_starts_on_a_full_disk_and_frees_its_dead_files() {
     let value = cluster.any().get("/kv/room-0").await.is(200).body;
     let node = &mut cluster.nodes[0];
     node.kill();
-    std::fs::rename(&node.dir, node.dir.with_extension("before")).unwrap();
-    std::fs::create_dir(&node.dir).unwrap();
+    fs::rename(&node.dir, node.dir.with_extension("before")).unwrap();
+    fs::create_dir(&node.dir).unwrap();
     use_small_disk(node, "cp -a \"$0.before/.\" \"$0\" && ! cat /dev/zero >\"$0/filler\"");
     node.start();
     cluster.until_healthy().await;
