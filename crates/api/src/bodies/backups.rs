@@ -134,7 +134,7 @@ pub struct BackupSchedule {
     pub keep: String,
     /// The path of the key to encrypt with, on every coordinator.
     pub key_file: Option<String>,
-    /// A limit on the rate of reading. Without one, a backup limits its use of the processors.
+    /// A limit on the rate of reading. Without one, a backup limits its CPU usage.
     pub bytes_per_second: Option<NonZeroU64>,
 }
 
