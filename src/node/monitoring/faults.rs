@@ -40,7 +40,7 @@ pub(super) fn replacement(node: &Node) -> String {
         // Its replicas may be needed for a majority, so they move before it stops.
         (Some(id), true) if has_spare_vote => format!(
             "start a new node with --join {addr}, and run `quoring drain {id} --wait`; then stop the old node, \
-             and run `quoring replace {addr}`"
+             and with any other node as --server, run `quoring replace {addr}`"
         ),
         (Some(id), true) => {
             format!("start a new node with --join {addr}, and run `quoring drain {id} --wait`")
