@@ -232,7 +232,7 @@ fn of_outage(
         Outage::NoLeader => (
             format!("{subject} {have} no leader although a majority runs, so {effect}"),
             format!(
-                "mend the other findings about {}; if there are none, report a bug, and for its archive, \
+                "fix the other findings about {}; if there are none, report a bug, and for its archive, \
                  run `quoring debug report.tar.gz`",
                 words::list(&addrs)
             ),

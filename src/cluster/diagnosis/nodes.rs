@@ -211,7 +211,7 @@ impl<'a> Nodes<'a> {
         let [addr, seed] = [node, self.me].map(|node| quote(&self.addrs([node]).concat()).into_owned());
         let is_displaced = self.answers.get(&node) == Some(&Answer::Displaced);
         match (self.map.workers.get(&node), self.map.coordinators.contains_key(&node)) {
-            _ if !self.is_removable(node) => "first mend the critical findings".to_owned(),
+            _ if !self.is_removable(node) => "first fix the critical findings".to_owned(),
             (Some(_), true) if is_displaced => {
                 format!("run `quoring replace {addr}`")
             }

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The remedy of a schedule that fails. The command checks the destination, takes a backup, and waits for it.
-const RETRY: &str = "check the destination, and mend any other findings; then wait for the next attempt, or run \
+const RETRY: &str = "check the destination, and fix any other findings; then wait for the next attempt, or run \
                      `quoring backup schedule --now`";
 
 fn status(roles: &Roles) -> ScheduleStatus {

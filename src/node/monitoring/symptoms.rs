@@ -132,7 +132,7 @@ impl Symptoms<'_> {
         let detail =
             |node| format!("{failed} of {all} requests for data failed at {node} in the last minute");
         let remedy =
-            "mend the other findings, if any; else repeat a failed request, whose error names the cause";
+            "fix the other findings, if any; else repeat a failed request, whose error names the cause";
         Some(self.finding(kinds::REQUESTS_FAILING, detail, remedy))
     }
 
