@@ -32,7 +32,8 @@ pub(super) fn own(node: &Node, kind: Kind, detail: String, remedy: String) -> Fi
 }
 
 /// Says how to go on without this node. Its findings last for as long as it is a member.
-pub(super) fn replacement(node: &Node) -> String {
+pub(super) fn replacement(roles: &Roles) -> String {
+    let node = &roles.node;
     let (member, addr) = (node.router.map().zip(node.id()), quote(node.advertise.as_str()));
     let worker = member.and_then(|(map, me)| Some(map.workers.get(&me)?.id.clone()));
     let has_spare_vote = node.router.map().is_some_and(|map| map.coordinators.len() > 2);
@@ -40,7 +41,8 @@ pub(super) fn replacement(node: &Node) -> String {
         // Its replicas may be needed for a majority, so they move before it stops.
         (Some(id), true) if has_spare_vote => format!(
             "start a new node with --join {addr}, and run `quoring drain {id} --wait`; then stop the old node, \
-             and with any other node as --server, run `quoring replace {addr}`"
+             and run `quoring replace {addr} --server {}`",
+            quote(&other_coordinators(roles))
         ),
         (Some(id), true) => {
             format!("start a new node with --join {addr}, and run `quoring drain {id} --wait`")
@@ -54,23 +56,37 @@ pub(super) fn replacement(node: &Node) -> String {
     }
 }
 
+/// Returns the servers for a command that runs after this node has stopped. The user's own `--server` may be
+/// this node.
+fn other_coordinators(roles: &Roles) -> String {
+    let Some(map) = roles.node.router.map() else { return String::new() };
+    let others = map.coordinators.iter().filter(|(id, _)| Some(**id) != roles.node.id());
+    let urls: Vec<_> = others.map(|(_, other)| words::url(&other.addr, requires_tls(roles))).collect();
+    urls.join(",")
+}
+
+fn requires_tls(roles: &Roles) -> bool {
+    roles.monitor.get().is_some_and(|monitor| monitor.requires_tls())
+}
+
 pub(in crate::node) fn present(roles: &Roles) -> Vec<Finding> {
     let unready = roles.ready().err().map(|reason| of_unreadiness(roles, &reason));
-    [unready, of_full_disk(&roles.node), of_start_obstacle(roles)].into_iter().flatten().collect()
+    [unready, of_full_disk(roles), of_start_obstacle(roles)].into_iter().flatten().collect()
 }
 
 fn health_command(roles: &Roles) -> String {
-    words::health_command(&roles.node.advertise, roles.monitor.get().is_some_and(|it| it.requires_tls()))
+    words::health_command(&roles.node.advertise, requires_tls(roles))
 }
 
 /// The asking node adds the effect on the shards, because only it knows the other disks.
-fn of_full_disk(node: &Node) -> Option<Finding> {
+fn of_full_disk(roles: &Roles) -> Option<Finding> {
+    let node = &roles.node;
     let store = Some(node.host.store()).filter(|store| store.available_bytes() == 0)?;
     let (free, reserve) = (HumanBytes(store.free_bytes()), HumanBytes(store.reserve_bytes()));
     let detail = format!("the disk of {} is full ({free} free, and disk_reserve is {reserve})", node.name());
     let remedy = format!(
         "free or add space on that disk, or delete data, but never the node's files; to give up that disk instead, {}",
-        replacement(node)
+        replacement(roles)
     );
     let mut full = own(node, DISK_FULL, detail, remedy);
     full.shards =
@@ -118,7 +134,7 @@ fn of_unreadiness(roles: &Roles, reason: &NotReady) -> Finding {
         NotReady::SlowDisk => (
             DISK_STALLED,
             format!("the disk of {name} hangs: it does not complete its syncs"),
-            format!("look for disk errors in dmesg there; if the disk has failed, {}", replacement(node)),
+            format!("look for disk errors in dmesg there; if the disk has failed, {}", replacement(roles)),
         ),
         NotReady::Corrupt { .. } | NotReady::Rebuilding(_) => (
             STORE_DAMAGED,

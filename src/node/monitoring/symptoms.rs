@@ -145,7 +145,7 @@ impl Symptoms<'_> {
         };
         let remedy = format!(
             "look for other users of its disk there: run `iostat -x 1 5`; if the disk is too slow, {}",
-            replacement(&self.roles.node)
+            replacement(self.roles)
         );
         Some(self.finding(kinds::SLOW_SYNCS, detail, remedy))
     }
@@ -165,7 +165,7 @@ impl Symptoms<'_> {
         let room = self.roles.node.host.store().available_bytes();
         let low = LOW_ROOM_BYTES.max(self.metrics.sum(name::STORE_DATA_FILE_BYTES) as u64 / 4);
         let detail = |node| format!("the disk of {node} is low: only {} more fit", HumanBytes(room));
-        let remedy = || format!("enlarge it, or delete data, or {}", replacement(&self.roles.node));
+        let remedy = || format!("enlarge it, or delete data, or {}", replacement(self.roles));
         (1..low).contains(&room).then(|| self.finding(kinds::DISK_LOW, detail, remedy()))
     }
 
