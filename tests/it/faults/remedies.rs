@@ -4,11 +4,15 @@
 
 use std::{fs, path::PathBuf};
 
-use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
-use serde_json::Value;
+use rustix::{
+    fs::{FallocateFlags, fallocate, fstatvfs},
+    io::Errno,
+};
+use serde_json::{Value, json};
 
+use super::verify::restart_with_value;
 use crate::harness::{
-    Cluster, Disk, HEAL, Node, Output, Role, Spec, WallClock, can_mount, eventually,
+    Cluster, Disk, HEAL, Node, Output, Role, Spec, WallClock, can_mount, decided, eventually,
     findings::{commands_in, find_in, kind_of, paste},
     free_port, quoring, set_authority,
 };
@@ -25,7 +29,8 @@ struct Site {
 
 impl Site {
     async fn start(name: &str, spec: Spec, prepare: impl FnOnce(&mut Cluster)) -> Self {
-        let mut cluster = Cluster::unstarted(name, Spec { shards: 2, settings: SETTINGS, ..spec }).await;
+        let mut cluster =
+            Cluster::unstarted(name, Spec { shards: spec.shards.min(2), settings: SETTINGS, ..spec }).await;
         let root = cluster.dir.path().to_owned();
         for args in [&["cert", "ca"][..], &["cert", "node", "127.0.0.1", "localhost"]] {
             quoring(&root, args).await.exits(0);
@@ -44,6 +49,10 @@ impl Site {
         site
     }
 
+    fn token(&self) -> String {
+        fs::read_to_string(self.desk.join("root's token")).unwrap().trim().to_owned()
+    }
+
     async fn run(&self, arguments: &str) -> Output {
         paste(&self.desk, &format!("quoring {arguments} {}", self.options)).await
     }
@@ -58,10 +67,15 @@ impl Site {
 
     /// Starts a new node, and waits until it is ready.
     async fn join(&mut self, role: Role) {
+        self.join_on(role, None).await;
+    }
+
+    async fn join_on(&mut self, role: Role, disk: Option<&Disk>) {
         let seed = format!("127.0.0.1:{}", self.cluster.nodes[0].port);
         let mut node = Node::new(self.cluster.dir.path(), role, free_port(), &seed, &[]);
         node.change_role(role, &seed);
         secure(&mut node);
+        node.set_command_prefix(disk.map(Disk::command_prefix).unwrap_or_default());
         node.start();
         let wait =
             format!("quoring health --wait 1m --server https://127.0.0.1:{} --ca 'our ca.pem'", node.port);
@@ -72,19 +86,23 @@ impl Site {
     /// Waits until the status names a failure, and returns the commands of its remedy. It must show this
     /// number of problems in all.
     async fn remedy(&self, failure: &str, failed: usize, problems: usize) -> Vec<String> {
+        self.commands(failure, failed, Some(problems)).await
+    }
+
+    async fn commands(&self, failure: &str, failed: usize, problems: Option<usize>) -> Vec<String> {
         eventually(failure, HEAL, async || {
             let status = self.run("status").await.stdout;
-            assert!(!status.contains(fs::read_to_string(self.desk.join("root's token")).unwrap().trim()));
+            assert!(!status.contains(&self.token()));
             let shown = status.matches("\nwarning: ").count() + status.matches("\ncritical: ").count();
-            let finding =
-                find_in(&status, failure, &self.cluster.nodes[failed]).filter(|_| shown == problems);
+            let finding = find_in(&status, failure, &self.cluster.nodes[failed])
+                .filter(|_| problems.is_none_or(|it| it == shown));
             finding.map(commands_in).ok_or(status)
         })
         .await
     }
 
-    /// Pastes the commands of a remedy, and waits until the finding has gone.
-    async fn follow(&self, failure: &str, commands: &[String]) {
+    /// Pastes the commands of a remedy, which must all pass.
+    async fn paste_all(&self, failure: &str, commands: &[String]) {
         assert!(!commands.is_empty(), "{failure} has no command");
         for command in commands {
             // A person would be slower than the coordinators, which may not have noticed the failure yet.
@@ -98,6 +116,11 @@ impl Site {
             })
             .await;
         }
+    }
+
+    /// Pastes the commands of a remedy, and waits until the finding has gone.
+    async fn follow(&self, failure: &str, commands: &[String]) {
+        self.paste_all(failure, commands).await;
         eventually(&format!("{failure} has gone"), HEAL, async || {
             let status: Value = serde_json::from_str(&self.until_passes("status --json").await).unwrap();
             let stays =
@@ -105,6 +128,28 @@ impl Site {
             if stays { Err(status["findings"].to_string()) } else { Ok(()) }
         })
         .await;
+    }
+
+    /// Gives one replica a wrong value of the key.
+    async fn falsify(&self, node: usize, wrong: &str) {
+        let node = &self.cluster.nodes[node];
+        let read = node.http().get("/kv/key?consistency=stale").bearer(&self.token());
+        let until_it_has = async |value: &str| {
+            eventually(value, HEAL, async || {
+                let text = read.attempt().await.map_err(|why| format!("{why:?}"))?.text();
+                if text == value { Ok(()) } else { Err(text) }
+            })
+            .await;
+        };
+        until_it_has("kept").await;
+        restart_with_value(node, "kept", wrong).await;
+        until_it_has(wrong).await;
+    }
+
+    /// Starts a comparison of the replicas, and returns the remedy for its result.
+    async fn verify(&self, failure: &str) -> Vec<String> {
+        decided(self.cluster.nodes[0].http().call("POST", "/cluster/verify").bearer(&self.token())).await;
+        self.commands(failure, 0, None).await
     }
 
     /// Follows a remedy that needs nothing but its commands.
@@ -183,6 +228,91 @@ async fn files_backups_and_times_are_mended_as_printed() {
     fs::remove_file(&backups).unwrap();
     fs::rename(&aside, &backups).unwrap();
     site.follow("BackupFailed", &commands).await;
+}
+
+#[tokio::test]
+#[ignore = "goes through many failures: .ci/test release"]
+async fn lost_backups_and_restored_schedules_are_settled_as_printed() {
+    let mut site = Site::start("remedy-backups", Spec { nodes: 1, ..Spec::both_roles() }, |_| {}).await;
+    let (node, token) = (&site.cluster.nodes[0], site.token());
+    for key in 0..20 {
+        decided(node.http().put(format!("/kv/{key}"), vec![b'x'; 200_000]).bearer(&token)).await.is(200);
+    }
+    site.until_passes("backup create mount/night --detach --bytes-per-second 512KiB").await;
+    fs::rename(site.desk.join("mount"), site.desk.join("gone")).unwrap();
+    fs::write(site.desk.join("mount"), "").unwrap();
+    site.mend("a failed manual backup", 0, 2).await;
+
+    site.until_passes("backup schedule backups --every 1h --keep 1d --now").await;
+    site.until_passes("backup create last").await;
+    let node = &mut site.cluster.nodes[0];
+    node.kill();
+    fs::remove_dir_all(&node.dir).unwrap();
+    node.add_args(&["--restore"]);
+    node.start();
+    site.until_passes("restore last").await;
+    let choices = site.remedy("a restored schedule", 0, 2).await;
+    site.follow("a restored schedule", &choices[..1]).await;
+    site.follow("a restored schedule", &choices[1..]).await;
+}
+
+#[tokio::test]
+#[ignore = "goes through many failures: .ci/test release"]
+async fn replicas_are_compared_as_printed() {
+    let site = Site::start("remedy-replicas", Spec { coordinators: 1, ..Spec::default() }, |_| {}).await;
+    site.falsify(1, "one lie").await;
+    site.falsify(2, "another lie").await;
+    let commands = site.verify("ReplicasInConflict").await;
+    site.until_passes("put key kept").await;
+    site.follow("ReplicasInConflict", &commands).await;
+
+    // These two findings tell of the last hour, so they outlast their remedies.
+    site.falsify(1, "one lie").await;
+    site.paste_all("ReplicaDiverged", &site.verify("ReplicaDiverged").await).await;
+    let node = &site.cluster.nodes[3];
+    let wait = format!("quoring health --wait 1m --server https://127.0.0.1:{} --ca 'our ca.pem'", node.port);
+    let commands = eventually("NodeRestarting", HEAL, async || {
+        node.kill();
+        node.start();
+        paste(&site.desk, &wait).await.exits(0);
+        let status = site.run("status").await.stdout;
+        find_in(&status, "NodeRestarting", node).map(commands_in).ok_or(status)
+    })
+    .await;
+    site.paste_all("NodeRestarting", &commands).await;
+}
+
+#[tokio::test]
+#[ignore = "goes through many failures: .ci/test release"]
+async fn shards_are_split_and_moved_as_printed() {
+    // With small memtables the log is soon compacted, and a new replica needs a snapshot.
+    let spec = Spec {
+        coordinators: 1,
+        workers: 1,
+        replication: 1,
+        shards: 1,
+        args: &["--memtables=12MiB"],
+        ..Spec::default()
+    };
+    let mut site = Site::start("remedy-shards", spec, |_| {}).await;
+    let (gateway, token) = (site.cluster.nodes[0].http(), site.token());
+    // Each idempotency record has the large value of its row in it.
+    for row in (0..58).map(|row: u32| row.to_string()) {
+        decided(gateway.put(format!("/kv/{row}"), vec![b'x'; 1 << 20]).bearer(&token)).await.is(200);
+        let put = json!({ "op": "put", "table": "other", "row": row, "column": "c", "value": "" });
+        let batch = gateway.post("/batch", &json!([{ "op": "get", "key": row }, put]));
+        decided(batch.header("idempotency-key", row).bearer(&token)).await.is(200);
+    }
+
+    let disk = Disk::new(&site.cluster.dir.path().join("disk"));
+    disk.fail(Errno::IO, "ws", "/snapshot/");
+    site.join_on(Role::Worker, Some(&disk)).await;
+    site.until_passes(&format!("drain {} --yes", site.cluster.nodes[1].id())).await;
+    let commands = site.commands("MovesStuck", 2, None).await;
+    site.join(Role::Worker).await;
+    site.follow("MovesStuck", &commands).await;
+
+    site.follow("IdempotencyRecordsFull", &site.commands("IdempotencyRecordsFull", 1, None).await).await;
 }
 
 #[tokio::test]

@@ -36,6 +36,11 @@ pub(super) async fn start_run(node: &Node) {
 /// Restarts a node with another value of `/kv/key` in its state, under a valid checksum.
 pub(super) async fn falsify(node: &Node, right: &str, wrong: &str) {
     until_says(node, "/kv/key?consistency=stale", right).await;
+    restart_with_value(node, right, wrong).await;
+    until_says(node, "/kv/key?consistency=stale", wrong).await;
+}
+
+pub(super) async fn restart_with_value(node: &Node, right: &str, wrong: &str) {
     assert!(node.stop(HEAL).await.success());
     let db = rocksdb::DB::open_default(node.dir.join("data")).unwrap();
     for (key, value) in db.iterator(rocksdb::IteratorMode::Start).map(Result::unwrap) {
@@ -46,7 +51,6 @@ pub(super) async fn falsify(node: &Node, right: &str, wrong: &str) {
     db.flush().unwrap();
     drop(db);
     node.start();
-    until_says(node, "/kv/key?consistency=stale", wrong).await;
 }
 
 /// Returns the files in a part of a node's directory that have this extension.

@@ -57,6 +57,8 @@ const FAILURES: &[(&str, &str, &[&str])] = &[
     ("too few nodes", "coordinators-at-risk", &["start 2 more serve nodes with --join NODE"]),
     ("too few coordinators", "coordinators-at-risk", &["there is only one", "quoring coordinators add"]),
     ("too few replicas", "shards-at-risk", &["one replica is too few", "quoring settings set replication=3"]),
+    ("a failed manual backup", "backup-failed", &["the backup to", "quoring backup forget"]),
+    ("a restored schedule", "backup-overdue", &["is paused", "quoring backup schedule --resume"]),
     ("a silent machine", "node-down", &["NODE does not answer", "check the process, the machine and the network"]),
     ("a silent majority", "shards-unavailable", &["no majority", "NODE does not answer", "not merely cut off"]),
     ("a cut", "network-cut", &["NODE runs, but cannot be reached from", "repair the network"]),
