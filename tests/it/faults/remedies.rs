@@ -308,11 +308,19 @@ async fn shards_are_split_and_moved_as_printed() {
     disk.fail(Errno::IO, "ws", "/snapshot/");
     site.join_on(Role::Worker, Some(&disk)).await;
     site.until_passes(&format!("drain {} --yes", site.cluster.nodes[1].id())).await;
+    site.paste_all("SnapshotsFailing", &site.commands("SnapshotsFailing", 1, None).await).await;
+    assert!(site.desk.join("report.tar.gz").exists());
     let commands = site.commands("MovesStuck", 2, None).await;
     site.join(Role::Worker).await;
     site.follow("MovesStuck", &commands).await;
 
-    site.follow("IdempotencyRecordsFull", &site.commands("IdempotencyRecordsFull", 1, None).await).await;
+    // Both halves keep the old records for their ten minutes, so this finding outlasts its remedy.
+    site.paste_all("IdempotencyRecordsFull", &site.commands("IdempotencyRecordsFull", 1, None).await).await;
+    eventually("the shard is split", HEAL, async || {
+        let shards = decided(gateway.get("/cluster").bearer(&token)).await.json()["shards"].take();
+        if shards[1].is_object() { Ok(()) } else { Err(shards.to_string()) }
+    })
+    .await;
 }
 
 #[tokio::test]
