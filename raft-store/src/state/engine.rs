@@ -26,7 +26,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -73,6 +73,8 @@ pub(crate) struct Data {
     gate: Option<Gate>,
     pub(super) health: Arc<Health>,
     pub(super) garbage: Garbage,
+    /// Whether a view was open at the last [`Data::free_what_views_kept`].
+    had_views: AtomicBool,
     pub(super) write_count: WriteCount,
     pub(super) blobs: Blobs,
     counters: Counters,
@@ -124,6 +126,7 @@ impl Data {
             gate,
             health,
             garbage: Garbage::default(),
+            had_views: AtomicBool::new(false),
             write_count: WriteCount::default(),
             blobs: Blobs::default(),
             counters: Counters::default(),
@@ -373,6 +376,7 @@ impl Data {
     /// See [`crate::Store::reclaim`]. Every call takes all three steps: writes go on, so an earlier step may
     /// always find work, while only the last one frees a blob file that is partly live.
     pub(crate) fn reclaim(&self, is_low: bool, room: impl FnOnce() -> Room) -> Result<bool, StoreError> {
+        self.free_what_views_kept()?;
         self.flush()?;
         let deleting = self.most_deleting()?.filter(|_| !self.health.has_bad_state());
         if let Some(file) = &deleting {
@@ -389,6 +393,7 @@ impl Data {
         if !is_whole() {
             return Ok(false);
         }
+        self.free_what_views_kept()?;
         let files = Files { db: &self.db, blobs: &*self.blob_sizes()? };
         let range = self.garbage.next_range(files).map_err(|error| self.read_error(error))?;
         let range = range.filter(|_| is_whole());
@@ -399,6 +404,26 @@ impl Data {
         }
         let has_looked = self.find_overwritten_blobs(false)?;
         Ok(self.relocate_blobs(room)? || has_looked || is_due)
+    }
+
+    /// Has RocksDB compact the dead cells that a compaction had to keep for views which have ended since.
+    ///
+    /// RocksDB does that when a view ends, except in the file with the newest write. For example, a full
+    /// leader sends a snapshot while all cells are deleted. It then refuses new keys, so no write follows,
+    /// and its disk would stay full. The deletion of a key that is never stored is such a write.
+    fn free_what_views_kept(&self) -> Result<(), StoreError> {
+        let has = |name: &str| self.db.property_int_value(name).ok().flatten().is_some_and(|count| count > 0);
+        let has_views = has("rocksdb.num-snapshots");
+        if !self.had_views.swap(has_views, Ordering::Relaxed) || has_views || self.health.has_bad_state() {
+            return Ok(());
+        }
+        if !has("rocksdb.num-entries-active-mem-table") {
+            let mut batch = WriteBatch::default();
+            batch.delete(DataKey::Meta("").encode());
+            self.write(batch)?;
+        }
+        drop(self.db.snapshot());
+        Ok(())
     }
 
     /// Returns the file with the most deletions that have something below them.

@@ -64,6 +64,28 @@ async fn few_large_values_among_many_small_ones_give_their_space_back_once_that_
 }
 
 #[tokio::test]
+async fn what_a_view_has_kept_is_freed_after_its_end() {
+    for step in [Store::collect_garbage, Store::reclaim] {
+        let dir = TempDir::new().unwrap();
+        let mut group = Group::open(&dir);
+        group.fill(false).await;
+        let (full, view) = (group.store.stats().data_file_bytes, group.store.reader(1).view().unwrap());
+        group.apply((0..20_000).step_by(500).map(|n| Do::Delete(key(n)))).await;
+        for _ in 0..6 {
+            step(&group.store).unwrap();
+        }
+        assert_eq!(view.scan(&[], None).count(), 40);
+        drop(view);
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while group.store.stats().data_file_bytes > full / 10 {
+            assert!(Instant::now() < deadline, "the deleted values stay");
+            step(&group.store).unwrap();
+            std::thread::yield_now();
+        }
+    }
+}
+
+#[tokio::test]
 async fn scattered_deletions_are_judged_by_a_sample() {
     // Of every `period` cells, the first `dead` are deleted.
     for (dead, period, is_worth_it) in [(1, 2, true), (4, 40, false)] {
