@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 /// A group waits this many times as long as its failed attempt took. Only an attempt shows the size on disk,
 /// and deletes may have made the next snapshot smaller.
-const MISFIT_PAUSE_FACTOR: u32 = 10;
+const MISFIT_PAUSE_FACTOR: u32 = 4;
 
 /// The shortest such pause.
 const MIN_MISFIT_PAUSE: Duration = Duration::from_secs(10);
