@@ -31,6 +31,9 @@ use super::{
 /// How long a step is repeated while the cluster refuses it, as it does during an election or a move.
 const REFUSED_STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long a node that has just stopped may still count as running, because a diagnosis is reused briefly.
+const DEATH_NOTICE_TIME: Duration = Duration::from_secs(3);
+
 /// Replace a dead node with a new one
 ///
 /// First start the new node on an empty directory, with --join. This command then gives it the dead node's
@@ -99,13 +102,19 @@ impl Replace {
     /// Finds both nodes. A node that was started a moment ago has `--timeout` to join.
     async fn prepare(&self, client: &Client) -> Result<Option<(Replacement, Vec<Step>)>, Failure> {
         let (name, deadline) = (&self.old, Instant::now() + self.connection.timeout);
+        let noticed_by = Instant::now() + DEATH_NOTICE_TIME;
         loop {
+            let may_be_outdated = Instant::now() < noticed_by;
             // Without a majority, this fails and says why.
             let cluster = client.cluster().await?;
             let nodes = client.diagnosis().await?.nodes;
             let (old, joined) = match members::find(&nodes, name, self.new.as_ref().map(Address::as_str)) {
                 Found::Both(old, new) => (old, Some(new)),
                 Found::OnlyOld(old) => (old, None),
+                Found::Running | Found::Nothing if may_be_outdated => {
+                    sleep(DRAIN_POLL_INTERVAL).await;
+                    continue;
+                }
                 Found::Nothing => return Ok(None),
                 Found::Running => {
                     return Err(Failure::Failed(format!(
