@@ -347,7 +347,12 @@ async fn every_parameter_is_documented_and_known() {
                 let required = documented
                     .iter()
                     .any(|param| param["name"] == name && param["in"] == place && param["required"] == true);
-                let given = call(cluster.any(), method, template, "openapi-parameters");
+                let mut given = call(cluster.any(), method, template, "openapi-parameters");
+                // The shared cluster must get no schedule.
+                if (method, template.as_str()) == ("PUT", "/backups/schedule") {
+                    let schedule = json!({"to": "file:///backups", "every": "1h", "keep": "1d"});
+                    given = given.json(&schedule).query("dry_run=true");
+                }
                 let response = match place {
                     "header" => given.header(name, value).await,
                     _ if required => given.without_query().query(&format!("{name}={value}")).await,
