@@ -281,11 +281,16 @@ pub(super) async fn write_page(writer: &mut Writer, page: Page) -> Result<(), ba
     writer.write(page.pairs).await
 }
 
-/// Reads a complete backup and its bases as a restore would, and marks it as verified.
-async fn read_back(job: &Job, key: Option<&Key>) -> Result<(), backup::Error> {
+/// Reads a complete backup and its bases as a restore would.
+pub(in crate::node) async fn verify(job: &Job, key: Option<&Key>) -> Result<(), backup::Error> {
     let (location, pace) = (job.to.parse()?, job.bytes_per_second.map_or_else(Pace::by_cpus, Pace::by_rate));
-    Backup::open(&location, key).await?.verify_at(pace, |_| ()).await?;
-    backup::mark_verified(&location).await
+    Backup::open(&location, key).await?.verify_at(pace, |_| ()).await
+}
+
+/// Verifies a backup, and marks it as verified.
+async fn read_back(job: &Job, key: Option<&Key>) -> Result<(), backup::Error> {
+    verify(job, key).await?;
+    backup::mark_verified(&job.to.parse()?).await
 }
 
 fn hangs() -> backup::Error {

@@ -1,7 +1,8 @@
 //! Runs the schedule of backups on the coordinators' leader. The core's `backups` makes the decisions.
 //!
 //! A run removes what failed jobs have left, records a job, writes its backup and reads it back, and then
-//! removes the expired chains. A node that loses the leadership finishes its run.
+//! removes the expired chains. After a failure, it also removes them first. A node that loses the leadership
+//! finishes its run.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,12 +13,12 @@ use quoring_core::{
     coordinator::{
         backups::{
             Backups, Change, Job, JobState,
-            chains::{Catalog, Name},
+            chains::{Catalog, Name, Stage},
         },
         command::{Command, SettingsChange},
     },
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{backups, group::propose, state::Coordinator};
 use crate::{
@@ -76,9 +77,9 @@ pub(super) async fn set(
 ) -> Result<ScheduleStatus, Error> {
     let mut unchecked = Vec::new();
     if let Some(policy) = &policy {
-        // A change of `keep` must not adopt an empty mount point. Repeating the schedule is the way to do so.
+        // `--now` repeats the schedule, and is the remedy of a failure. It must not adopt an empty mount point.
         let present = coordinator.shared.state().backup_schedule().filter(|it| it.since.is_some());
-        let needs_mark = present.is_some_and(|it| it.policy.to == policy.to && it.policy != *policy)
+        let needs_mark = present.is_some_and(|it| it.policy.to == policy.to)
             && coordinator.shared.state().backups().has_written_to(&policy.to);
         let tried = coordinator
             .destinations
@@ -202,12 +203,49 @@ impl<'c> Run<'c> {
         let (destination, catalog) = listed?;
         // This must not prevent a backup. The pruning tries again, and reports the error.
         let _ = self.remove(&destination, catalog.leftovers(), last).await;
+        if self.jobs.scheduled().next().is_some_and(|job| job.state == JobState::Failed)
+            && let Err(error) = Box::pin(self.make_room(&destination, &catalog, last)).await
+        {
+            tracing::warn!(%error, "prune backups after a failure");
+        }
         if destination.is_directory() {
             let now = self.coordinator.node.host.clock().now();
             let probe = Box::pin(async move { destination.probe(now).await });
             destinations.step(&policy.to, Instant::now() + DESTINATION_TIMEOUT, probe).await?;
         }
         Ok(catalog)
+    }
+
+    /// Removes the chains that would expire with the next backup, which may not fit beside them. The last good
+    /// backup is first read back again, because damage to it may be the cause of the failure.
+    async fn make_room(
+        &self,
+        destination: &Destination,
+        catalog: &Catalog,
+        last: Option<&str>,
+    ) -> Result<(), backup::Error> {
+        let policy = &self.schedule.policy;
+        let done = self.jobs.scheduled().find(|job| job.state == JobState::Done).cloned();
+        let Some(done) = done else { return Ok(()) };
+        let good = Name::parse(&done.to).filter(|name| name.within(&policy.to) == done.to);
+        let Some(good) = good else { return Ok(()) };
+        let (mut next, mut with_next) = (good, catalog.clone());
+        (next.chain, next.begun) = (good.chain + 1, self.coordinator.node.host.clock().now());
+        with_next.insert(next, Stage::Verified);
+        let (mut names, removed) = (with_next.expired(policy, next), catalog.leftovers());
+        names.retain(|name| name.chain < good.chain && !removed.contains(name));
+        if names.is_empty() {
+            return Ok(());
+        }
+        let deadline = Instant::now() + PRUNE_TIMEOUT;
+        let verify = Box::pin(async move {
+            let key = job::read_key(done.key_file.clone()).await?;
+            // A step outlives its deadline, and long reads must not pile up.
+            let verified = timeout_at(deadline, job::verify(&done, key.as_ref())).await;
+            verified.unwrap_or_else(|_| Err(backup::Error::Storage(format!("reading {good} takes too long"))))
+        });
+        self.coordinator.destinations.step(&policy.to, deadline, verify).await?;
+        self.remove(destination, names, last).await
     }
 
     async fn list(&self) -> Result<(Destination, Catalog), backup::Error> {

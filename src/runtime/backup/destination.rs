@@ -133,7 +133,8 @@ impl Destination {
             return Ok(());
         }
         Err(Error::Storage(format!(
-            "{location} lacks the file {marker}, so it is not mounted, or was emptied"
+            "{location} lacks the file {marker}, so it is not mounted, or was emptied; mount it, or create \
+             that file if you have emptied the directory on purpose"
         )))
     }
 

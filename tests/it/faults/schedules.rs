@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use super::merges::merge_down_to;
 use crate::harness::{
-    Cluster, HEAL, Load, Node, Output, START, Spec, decided, eventually, find_tool, finish, free_port,
-    quoring, spawn_with, start_tool,
+    Cluster, HEAL, Load, Node, Output, START, Spec, can_mount, decided, eventually, find_tool, finish,
+    free_port, quoring, spawn_with, start_tool,
 };
 
 const SCHEDULE: &str = "/backups/schedule";
@@ -104,6 +104,7 @@ async fn a_schedule_outlasts_damage_and_prunes_only_its_own_backups() {
     until(&cluster, "an empty mount point fails", |it| it["failed"].to_string().contains("not mounted"))
         .await;
     run(&cluster, "backup schedule --keep 1d").await.fails(1, &["not mounted"]);
+    run(&cluster, "backup schedule --now").await.fails(1, &["not mounted", "create that file"]);
     fs::remove_dir_all(&to).unwrap();
     fs::rename(&away, &to).unwrap();
     until(&cluster, "it recovers", |it| it["failed"].is_null()).await;
@@ -120,6 +121,30 @@ async fn a_schedule_outlasts_damage_and_prunes_only_its_own_backups() {
     let own = folder(&back_up(&restored).await["to"]);
     until(&restored, "it prunes its own backups", |_| !own.exists()).await;
     assert!(stored(&to).is_superset(&original));
+}
+
+/// Two backups fit, so a third needs the space of the first.
+#[tokio::test]
+async fn a_full_destination_is_pruned() {
+    if !can_mount() {
+        return;
+    }
+    let spec = Spec { nodes: 1, shards: 1, ..Spec::both_roles() };
+    let mut cluster = Cluster::unstarted("schedule-full", spec).await;
+    let to = cluster.dir.path().join("small");
+    fs::create_dir(&to).unwrap();
+    let script = "mount -t tmpfs -o size=1m tmpfs \"$0\" && exec \"$@\"";
+    let prefix = ["unshare", "-Urm", "sh", "-c", script, to.to_str().unwrap()];
+    cluster.nodes[0].set_command_prefix(prefix.map(OsString::from).to_vec());
+    cluster.restart_all().await;
+    let value: Vec<u8> = (0..50_000).flat_map(|_| rand::random::<u64>().to_le_bytes()).collect();
+    decided(cluster.any().put("/kv/k", value)).await.is(200);
+    run(&cluster, "backup schedule small --every 1s --keep 1s").await.exits(0);
+    until(&cluster, "a third backup is done", |it| {
+        it["last_good"]["to"].as_str().and_then(Name::parse).is_some_and(|name| name.chain >= 3)
+    })
+    .await;
+    assert!(cluster.any().get("/backups").await.is(200).text().contains("No space left"));
 }
 
 #[tokio::test]
