@@ -193,6 +193,11 @@ impl Host {
         self.heartbeats.is_disk_full(node)
     }
 
+    /// Returns the room beyond the reserve up to which this disk counts as full, because a snapshot did not fit.
+    pub(crate) fn needed_bytes(&self) -> u64 {
+        self.incoming_snapshots.needed_bytes()
+    }
+
     /// Returns the clock of the node.
     pub fn clock(&self) -> &Arc<Clock> {
         &self.clock

@@ -82,8 +82,8 @@ fn health_command(roles: &Roles) -> String {
 fn of_full_disk(roles: &Roles) -> Option<Finding> {
     let node = &roles.node;
     let store = Some(node.host.store()).filter(|store| store.available_bytes() == 0)?;
-    let (free, reserve) = (HumanBytes(store.free_bytes()), HumanBytes(store.reserve_bytes()));
-    let detail = format!("the disk of {} is full ({free} free, and disk_reserve is {reserve})", node.name());
+    let space = describe_space(store.free_bytes(), store.reserve_bytes(), node.host.needed_bytes());
+    let detail = format!("the disk of {} is full ({space})", node.name());
     let remedy = format!(
         "free or add space on that disk, or delete data, but never the node's files; to give up that disk instead, {}",
         replacement(roles)
@@ -92,6 +92,16 @@ fn of_full_disk(roles: &Roles) -> Option<Finding> {
     full.shards =
         node.host.all().iter().map(|group| group.id()).filter(|id| *id != GroupId::COORDINATOR).collect();
     Some(full)
+}
+
+/// The `needed` bytes are a lower bound, because only a complete copy shows its size on disk.
+fn describe_space(free: u64, reserve: u64, needed: u64) -> String {
+    let space = format!("{} free, and disk_reserve is {}", HumanBytes(free), HumanBytes(reserve));
+    if needed == 0 {
+        return space;
+    }
+    let least = HumanBytes(reserve.saturating_add(needed));
+    format!("{space}; the copy of a shard did not fit, and needs more than {least} free")
 }
 
 fn of_start_obstacle(roles: &Roles) -> Option<Finding> {
@@ -158,4 +168,15 @@ fn of_unreadiness(roles: &Roles, reason: &NotReady) -> Finding {
         finding.severity = Severity::Notice;
     }
     finding
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_that_is_full_above_its_reserve_says_what_it_needs() {
+        assert_eq!(describe_space(90, 100, 0), "90 B free, and disk_reserve is 100 B");
+        assert!(describe_space(120, 100, 70).ends_with("did not fit, and needs more than 170 B free"));
+    }
 }

@@ -45,6 +45,11 @@ impl Misfits {
         self.0.retain(|group, misfit| {
             now < misfit.at + MISFIT_LIFETIME && room <= misfit.bytes && runs(*group)
         });
+        self.needed_bytes()
+    }
+
+    /// Returns the most room that was not enough for a snapshot.
+    pub(super) fn needed_bytes(&self) -> u64 {
         self.0.values().map(|misfit| misfit.bytes).max().unwrap_or(0)
     }
 }

@@ -205,6 +205,10 @@ impl IncomingSnapshots {
         self.current.lock().retain(|_, incoming| incoming.touched.lock().elapsed() < INCOMING_SNAPSHOT_IDLE);
     }
 
+    pub(crate) fn needed_bytes(&self) -> u64 {
+        self.misfits.lock().needed_bytes()
+    }
+
     /// Begins a transfer, or resumes the one that was interrupted.
     pub(crate) fn begin(&self, key: TransferKey, body: &[u8]) -> Answer<ResumePosition> {
         let begin: Begin = wire::read(body)?;
