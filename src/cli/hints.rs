@@ -18,6 +18,10 @@ const INHERITED: [&str; 7] = ["config", "server", "ca", "cert", "key", "token-fi
 /// Stands for the token's secret, which is never printed.
 const TOKEN_VARIABLE: &str = "\"$QUORING_TOKEN\"";
 
+/// Phrases that nodes send without these backticks, because their released texts have none.
+const UNMARKED_PHRASES: [&str; 3] =
+    ["`quoring verify` passes", "run `quoring recover shard`", "run `quoring auth enable`"];
+
 static INVOCATION: Mutex<Option<Invocation>> = Mutex::new(None);
 
 /// How this process was told to reach its cluster.
@@ -106,8 +110,10 @@ impl Invocation {
         }
     }
 
-    fn complete(&self, mut text: &str) -> String {
-        let mut completed = String::new();
+    fn complete(&self, text: &str) -> String {
+        let mark = |text: String, phrase: &str| text.replace(&phrase.replace('`', ""), phrase);
+        let marked = UNMARKED_PHRASES.into_iter().fold(text.to_owned(), mark);
+        let (mut text, mut completed) = (marked.as_str(), String::new());
         while let Some((before, command, rest)) = next_command(text) {
             let options = match command.split_once(' ') {
                 Some(("quoring", arguments)) => self.options_of_quoring(arguments),
@@ -216,6 +222,20 @@ mod tests {
             let matches = Cli::command().get_matches_from(format!("quoring {invocation}").split(' '));
             let completed = Invocation::new(Cli::command, &matches).complete(&format!("run `{command}`; `"));
             assert_eq!(completed, format!("run `{command}{added}`; `"), "{invocation}");
+        }
+    }
+
+    #[test]
+    fn commands_in_released_texts_are_completed() {
+        let matches = Cli::command().get_matches_from(["quoring", "status", "--server", "a:1"]);
+        let invocation = Invocation::new(Cli::command, &matches);
+        for (sent, shown) in [
+            ("merge it when quoring verify passes", "merge it when `quoring verify --server a:1` passes"),
+            ("or run quoring recover shard", "or run `quoring recover shard --server a:1`"),
+            ("run quoring auth enable", "run `quoring auth enable --server a:1`"),
+        ] {
+            assert_eq!(invocation.complete(sent), shown);
+            assert_eq!(invocation.complete(shown), shown);
         }
     }
 

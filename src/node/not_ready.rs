@@ -4,7 +4,10 @@ use parking_lot::Mutex;
 use quoring_api::{error::Error, ids::ClusterId};
 use quoring_core::{config::Address, coordinator::clock_skew};
 
-use crate::runtime::{authenticator::Denied, shell::quote};
+use crate::{
+    cluster::diagnosis::words,
+    runtime::{authenticator::Denied, shell::quote},
+};
 
 /// The reason why a node is not ready. As a text it says what is wrong, and the remedy if there is one.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -30,15 +33,15 @@ pub(crate) enum NotReady {
     )]
     Rebuilding(usize),
     /// Durable sequence numbers: that at which the store was opened, and the one reported before.
-    /// `coordinator` is the address of this node if it is one.
+    /// `readmission` says how to add this node again, if it is a coordinator.
     #[error(
         "the directory of this node was rolled back: it was opened at durable sequence number {opened_at}, \
          but this node had reported {reported} before. It was restored from an older copy, or its disk lost \
          synced data, or a copy of it has taken its place. It lacks votes and log entries, so this node no longer \
          takes part in the cluster. Stop it, remove the directory, and {}",
-        replacement(.coordinator.as_ref())
+        replacement(.readmission.as_deref())
     )]
-    RolledBack { opened_at: u64, reported: u64, coordinator: Option<Address> },
+    RolledBack { opened_at: u64, reported: u64, readmission: Option<String> },
     #[error(
         "this node was given up by quoring recover, and the cluster has gone on without it; its directory may \
          hold writes that were lost, and is never accepted again: start a new node on an empty one"
@@ -74,7 +77,7 @@ pub(crate) enum NotReady {
     /// The coordinator group has not begun, or not with this coordinator.
     #[error("{0}")]
     Bootstrapping(String),
-    #[error("this coordinator is waiting to be added: {}", admission(.0.as_str()))]
+    #[error("this coordinator is waiting to be added: {}", admission(.0.as_str(), &[], false))]
     WaitingForAdmission(Address),
     /// The coordinator does not have the map from its own group yet.
     #[error("this coordinator is being added to the group")]
@@ -113,23 +116,27 @@ fn but(blocked_by: &str) -> &'static str {
     if blocked_by.is_empty() { "" } else { ", but " }
 }
 
-/// Says how to add the coordinator at this address. The command is not in backticks, because it must not
-/// inherit the `--server` of a user who has asked that coordinator, which belongs to no cluster yet.
-pub(super) fn admission(addr: &str) -> String {
+/// Says how to add the coordinator at `addr` to the cluster of these members. The command names a `--server`
+/// even if no member is known, because it must not inherit that of a user who has asked the newcomer.
+pub(super) fn admission(addr: &str, members: &[&str], is_secure: bool) -> String {
+    let urls: Vec<_> = members.iter().map(|member| words::url(member, is_secure)).collect();
+    let (server, legend) = match members {
+        [] => ("URL".to_owned(), " with that member's URL"),
+        _ => (urls.join(","), ""),
+    };
     format!(
-        "at a member of the cluster, send POST /cluster/coordinators?addr={addr} or run quoring coordinators \
-         add {}",
-        quote(addr)
+        "at a member of the cluster, send POST /cluster/coordinators?addr={addr} or run \
+         `quoring coordinators add {} --server {}`{legend}",
+        quote(addr),
+        quote(&server)
     )
 }
 
 /// Says how to replace a node whose directory is useless.
-fn replacement(coordinator: Option<&Address>) -> String {
-    match coordinator {
+fn replacement(readmission: Option<&str>) -> String {
+    match readmission {
         None => "start it with an empty one, as a new worker".to_owned(),
-        Some(addr) => {
-            format!("start it with an empty one; then {}", admission(addr.as_str()))
-        }
+        Some(step) => format!("start it with an empty one; then {step}"),
     }
 }
 

@@ -7,8 +7,13 @@ use quoring_api::error::Error;
 use quoring_core::config::DnsPeers;
 
 use super::{
-    coordinator::state::Coordinator, monitoring::state::Monitor, not_ready::NotReady, peers::clones,
-    state::Node, storage::corruption, worker::state::Worker,
+    coordinator::state::Coordinator,
+    monitoring::state::Monitor,
+    not_ready::{NotReady, admission},
+    peers::clones,
+    state::Node,
+    storage::corruption,
+    worker::state::Worker,
 };
 use crate::{
     cluster::peer::{Links, Peer},
@@ -130,7 +135,11 @@ impl Roles {
             return NotReady::Clone(clones::former_address(&self.node).unwrap_or_default());
         }
         let opened_at = self.node.host.store().durable_seq_at_open();
-        let coordinator = self.coordinator.as_ref().map(|_| self.node.advertise.clone());
-        NotReady::RolledBack { opened_at, reported, coordinator }
+        let (own, map) = (self.node.advertise.as_str(), self.node.router.map());
+        let members = map.iter().flat_map(|map| map.coordinators.values()).map(|it| it.addr.as_str());
+        let others: Vec<_> = members.filter(|addr| *addr != own).collect();
+        let readmission =
+            self.coordinator.is_some().then(|| admission(own, &others, self.node.links.requires_tls()));
+        NotReady::RolledBack { opened_at, reported, readmission }
     }
 }

@@ -235,7 +235,7 @@ async fn evaluate_promise(
         None => (false, false),
     };
     if has_members || node.member().is_some_and(|member| member.cluster.is_some()) {
-        let mut why = lost_directory_message(&me.to_string(), founder);
+        let mut why = lost_directory_message(node, &me.to_string(), founder);
         if let Some(lists) = lists {
             why = format!("{why}; if it is meant to bootstrap another cluster: {lists}");
         }
@@ -294,11 +294,11 @@ async fn poll_peers(coordinator: &Coordinator) -> String {
                 "{addr} is a member of a coordinator group and this coordinator is not, but it has promised \
                  to join the group bootstrapped by {}: start it on an empty directory, with --join; then, {}",
                 promise.addr,
-                not_ready::admission(node.advertise.as_str())
+                not_ready::admission(node.advertise.as_str(), &[addr.as_str()], node.links.requires_tls())
             );
         }
         coordinator.admission.open();
-        return lost_directory_message(addr, &node.advertise.to_string());
+        return lost_directory_message(node, addr, &node.advertise.to_string());
     }
     if let Some(promise) = elsewhere {
         let own: Vec<String> = coordinator.peers().iter().map(Address::to_string).collect();
@@ -374,11 +374,11 @@ fn own_store_id(node: &Node) -> StoreId {
 }
 
 /// The group has begun without the store at `addr` and will not rely on it, so that store may be admitted.
-fn lost_directory_message(told_by: &str, addr: &str) -> String {
+fn lost_directory_message(node: &Node, told_by: &str, addr: &str) -> String {
     format!(
         "{told_by} is a member of a coordinator group and the coordinator at {addr} is not: its directory is \
          new or was lost; {}",
-        not_ready::admission(addr)
+        not_ready::admission(addr, &[told_by], node.links.requires_tls())
     )
 }
 

@@ -126,6 +126,11 @@ impl Tls {
         Ok(is_news)
     }
 
+    /// Returns whether connections without TLS are refused.
+    pub(crate) fn is_required(&self) -> bool {
+        self.settings.mode == TlsMode::Required
+    }
+
     /// Returns whether a file is a pipe or a device, which cannot be read a second time.
     pub(crate) fn has_pipe(&self) -> bool {
         let config::Tls { cert, key, ca, .. } = &self.settings;

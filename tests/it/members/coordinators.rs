@@ -197,6 +197,8 @@ async fn a_lost_directory_is_replaced() {
         fs::remove_dir_all(&node.dir).unwrap();
         node.start();
         until_unready(&cluster, *lost, "directory is new or was lost").await;
+        let command = format!("`quoring coordinators add 127.0.0.1:{lost} --server http://127.0.0.1:");
+        until_unready(&cluster, *lost, &command).await;
         let response = add(cluster.worker(0).http(), *lost).await;
         assert!(matches!(response.status, 200 | 202), "{response:?}");
         let response = response.json();

@@ -100,7 +100,7 @@ async fn older_copy_is_detected_after_a_full_restart() {
     let load = Load::start("put-back-all", 4, &cluster.ports());
     load.until_more(50).await;
     let (worker, coordinator) = (cluster.worker(1), cluster.coordinators().next().unwrap());
-    for (node, what_to_do) in [(worker, "as a new worker"), (coordinator, "run quoring coordinators add")] {
+    for (node, what_to_do) in [(worker, "as a new worker"), (coordinator, "run `quoring coordinators add")] {
         assert!(node.stop(HEAL).await.success());
         let _ = fs::remove_dir_all(cluster.dir.path().join("copy"));
         copy(&cluster, node);
@@ -143,7 +143,7 @@ async fn coordinator_restored_from_an_older_copy_rejoins_once_it_is_empty() {
     victim.kill();
     restore_copy(&cluster, victim);
     victim.start();
-    until_copy_is_reported(victim, "run quoring coordinators add").await;
+    until_copy_is_reported(victim, "run `quoring coordinators add").await;
     // The group goes on with the other two coordinators.
     let other = cluster.nodes.iter().find(|n| n.role == Role::Coordinator && n.port != victim.port).unwrap();
     eventually("pings are taken", HEAL, async || {

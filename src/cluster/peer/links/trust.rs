@@ -6,13 +6,18 @@ use std::time::Duration;
 use quoring_api::ids::NodeId;
 use tokio::time::timeout;
 
-use super::{super::tcp, Links};
+use super::{super::tcp, Links, Transport};
 use crate::runtime::tls::Tls;
 
 /// Time limit for one trial.
 const TRUST_TRIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Links {
+    /// Returns whether this node talks to others only with TLS.
+    pub(crate) fn requires_tls(&self) -> bool {
+        matches!(&self.transport, Transport::Tcp { tls: Some(tls), .. } if tls.is_required())
+    }
+
     /// Returns whether a node would talk to one with these files, or why not. Returns `None` if the trial
     /// fails for another reason than a CA.
     pub(crate) async fn try_trust(&self, tls: &Tls, node: NodeId) -> Option<Result<(), String>> {
