@@ -16,7 +16,7 @@ pub(super) enum Found<'a> {
     Running,
     /// No member has that name, although this other member is dead, or none has ever left.
     Unknown(Option<&'a NodeState>),
-    /// No member is dead, and the named one is gone.
+    /// No member is dead, and one has left, which may be the named one.
     Nothing,
 }
 

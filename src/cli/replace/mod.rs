@@ -34,6 +34,9 @@ const REFUSED_STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a node that has just stopped may still count as running, because a diagnosis is reused briefly.
 const DEATH_NOTICE_TIME: Duration = Duration::from_secs(3);
 
+/// The most events in which a former member is looked for.
+const MAX_SEARCHED_DEPARTURES: u32 = 100;
+
 /// Replace a dead node with a new one
 ///
 /// First start the new node on an empty directory, with --join. This command then gives it the dead node's
@@ -115,19 +118,17 @@ impl Replace {
                     sleep(DRAIN_POLL_INTERVAL).await;
                     continue;
                 }
-                Found::Nothing => return Ok(None),
+                Found::Nothing => {
+                    let is_known =
+                        nodes.iter().any(|node| node.addr == *name) || has_left(client, name).await?;
+                    return if is_known { Ok(None) } else { Err(unknown(name, None)) };
+                }
                 Found::Running => {
                     return Err(Failure::Failed(format!(
                         "{name} still answers, and only a dead node is replaced; stop it first"
                     )));
                 }
-                Found::Unknown(dead) => {
-                    let hint = dead.map(|dead| format!("; the member at {} does not answer", dead.addr));
-                    return Err(Failure::NotFound(format!(
-                        "no member has the address or id {name}{}",
-                        hint.unwrap_or_default()
-                    )));
-                }
+                Found::Unknown(dead) => return Err(unknown(name, dead)),
             };
             let live: Vec<_> =
                 nodes.iter().filter(|node| !members::is_dead(node)).map(|it| it.node).collect();
@@ -283,6 +284,19 @@ impl fmt::Display for Step {
 /// Lets a node be named as in `--server`.
 fn without_scheme(name: &str) -> &str {
     name.split_once("://").map_or(name, |(_, rest)| rest.trim_end_matches('/'))
+}
+
+/// Returns whether a former member had this address or id. The map forgets such members, so only the events
+/// tell a repeated command from a mistyped name.
+async fn has_left(client: &Client, name: &str) -> Result<bool, Failure> {
+    let events = client.events(MAX_SEARCHED_DEPARTURES, Some("leave")).await?.events;
+    let worker = format!("worker {name} ");
+    Ok(events.iter().any(|event| event.node.as_deref() == Some(name) || event.text.starts_with(&worker)))
+}
+
+fn unknown(name: &str, dead: Option<&NodeState>) -> Failure {
+    let hint = dead.map(|dead| format!("; the member at {} does not answer", dead.addr));
+    Failure::NotFound(format!("no member has the address or id {name}{}", hint.unwrap_or_default()))
 }
 
 fn has_other_coordinator(cluster: &Cluster, old: NodeId, addr: &str) -> bool {

@@ -15,6 +15,7 @@ async fn a_dead_node_is_replaced_at_its_own_address_and_at_another() {
     load.until_more(20).await;
     run(format!("replace {first} --yes")).await.fails(1, &["still answers"]);
 
+    let first_id = cluster.nodes[0].id();
     cluster.nodes[0].kill();
     run(format!("replace {first} --yes --timeout 3s")).await.exits(1);
     fs::remove_dir_all(&cluster.nodes[0].dir).unwrap();
@@ -27,7 +28,13 @@ async fn a_dead_node_is_replaced_at_its_own_address_and_at_another() {
         "{status}"
     );
     run(format!("replace {first} --yes")).await.exits(0);
-    assert!(run(format!("replace {first} --yes")).await.exits(0).stdout.contains("nothing to replace"));
+    let again = |name: &str| format!("replace {name} --yes");
+    let (by_address, by_id, mistyped) =
+        tokio::join!(run(again(&first)), run(again(&first_id)), run(again("typo")));
+    for repeated in [by_address, by_id] {
+        assert!(repeated.exits(0).stdout.contains("nothing to replace"));
+    }
+    mistyped.fails(4, &["no member has the address or id typo"]);
 
     // The cluster survives this only if the first replacement is complete.
     let (id, port) = (cluster.nodes[1].id(), free_port());
