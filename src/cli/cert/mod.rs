@@ -2,7 +2,10 @@
 
 mod rotation;
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use clap::{Args, Subcommand};
 
@@ -23,9 +26,10 @@ use crate::runtime::tls::{CertDirectory, Holder, Issued};
     quoring serve 8080 --listen 10.0.0.1 --tls-cert tls/db1.pem --tls-key tls/db1.key --tls-ca tls/ca.pem\n  \
     curl --cacert tls/ca.pem https://10.0.0.1:8080/readyz")]
 pub(super) struct Cert {
-    /// The directory for certificates and keys
-    #[arg(long, global = true, default_value = "tls")]
-    dir: PathBuf,
+    /// The directory for certificates and keys [default: tls; if that has no CA, status and retire use the
+    /// directory with the CA of ./cluster.toml]
+    #[arg(long, global = true)]
+    dir: Option<PathBuf>,
     /// The number of days for which the certificate is valid [default: 3650 for the CA, otherwise 365]
     #[arg(long, global = true, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=36500))]
     days: Option<u32>,
@@ -85,13 +89,23 @@ impl Cert {
             What::Ca => self.make_authority(),
             What::Node { hosts, name } => self.issue(name, Holder::Node(hosts)),
             What::Client { name } => self.issue(name, Holder::Client),
-            What::Status(survey) => survey.status(&self.dir),
-            What::Retire { force, survey } => survey.retire(&self.dir, *force),
+            What::Status(survey) => survey.status(&self.surveyed_dir(survey)),
+            What::Retire { force, survey } => survey.retire(&self.surveyed_dir(survey), *force),
         }
     }
 
+    fn dir(&self) -> &Path {
+        self.dir.as_deref().unwrap_or(Path::new("tls"))
+    }
+
+    /// Also finds the CA of `quoring up --tls`, which is in the cluster's data directory.
+    fn surveyed_dir(&self, survey: &Survey) -> PathBuf {
+        let may_search = self.dir.is_none() && !self.dir().join("ca.pem").exists();
+        may_search.then(|| survey.local_dir()).flatten().unwrap_or_else(|| self.dir().to_owned())
+    }
+
     fn make_authority(&self) -> Result<(), Failure> {
-        let dir = CertDirectory::create(&self.dir).map_err(failed)?;
+        let dir = CertDirectory::create(self.dir()).map_err(failed)?;
         self.check_vacant("ca", "rotate the CA")?;
         if dir.add_authority("Quoring", self.valid(3650)).map_err(failed)? {
             tracing::warn!(
@@ -106,14 +120,14 @@ impl Cert {
         if name.is_empty() || name.contains('/') || name == "ca" {
             return Err(Failure::Usage(format!("'{name}' cannot be the name of the files")));
         }
-        let dir = CertDirectory::open(&self.dir);
+        let dir = CertDirectory::open(self.dir());
         self.check_vacant(name, "replace it")?;
         dir.issue(name, holder, self.valid(365)).map_err(failed)?;
         self.print_path(name)
     }
 
     fn check_vacant(&self, name: &str, purpose: &str) -> Result<(), Failure> {
-        match Issued::check_vacant(&self.dir, name) {
+        match Issued::check_vacant(self.dir(), name) {
             Err(error) if !self.renew => Err(Failure::Failed(format!("{error}; to {purpose}, use --renew"))),
             _ => Ok(()),
         }
@@ -124,6 +138,6 @@ impl Cert {
     }
 
     fn print_path(&self, name: &str) -> Result<(), Failure> {
-        print_line(&self.dir.join(format!("{name}.pem")).display().to_string())
+        print_line(&self.dir().join(format!("{name}.pem")).display().to_string())
     }
 }

@@ -1,12 +1,16 @@
 //! `quoring cert status` and `quoring cert retire`: compare the CAs of a directory with those that the
 //! running nodes use.
 
-use std::{path::Path, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
 use quoring_api::bodies::diagnosis::NodeState;
 use quoring_client::Client;
+use quoring_core::config::Config;
 use serde::Deserialize as _;
 use tokio::time::{Instant, sleep};
 
@@ -19,6 +23,7 @@ use crate::{
     },
     cluster::diagnosis::words,
     runtime::tls::{AuthoritiesInUse, CertDirectory, Rotation},
+    tools::launcher::Launcher,
 };
 
 /// Interval between surveys with `--wait`.
@@ -41,6 +46,16 @@ pub(super) struct Survey {
 }
 
 impl Survey {
+    /// Returns the directory with the CA of `./cluster.toml`, unless other servers are asked.
+    pub(super) fn local_dir(&self) -> Option<PathBuf> {
+        if self.connection.names_server() {
+            return None;
+        }
+        let launcher = Launcher::open(Path::new(Config::DEFAULT_PATH), "quoring".into()).ok()?;
+        // The parent of a bare file name would be empty.
+        Path::new(".").join(&launcher.config().tls.as_ref()?.ca).parent().map(Path::to_owned)
+    }
+
     pub(super) fn status(&self, dir: &Path) -> Result<(), Failure> {
         let rotation = CertDirectory::open(dir).rotation().map_err(failed)?;
         let (nodes, missing) = self.until(|node| {

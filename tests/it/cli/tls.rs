@@ -75,6 +75,8 @@ async fn up_with_tls_answers_curl_and_the_command_line() {
     let status: Value =
         serde_json::from_str(&local.run(&["status", "--json"]).await.exits(0).stdout).unwrap();
     assert!(status["nodes"].as_array().unwrap().iter().all(|node| node["health"] == "ready"), "{status}");
+    local.run(&["cert", "status", "--wait=20s"]).await.exits(0);
+    local.run(&["cert", "status", "--dir=tls"]).await.fails(1, &["cannot read tls/ca.pem"]);
     local.down().await;
 }
 
