@@ -109,11 +109,11 @@ pub async fn restore_table(
     target: &Target,
     report: impl Fn(u64),
 ) -> Result<u64, restore::Error> {
-    let into = undo::Keyspace::Table(into.to_owned());
+    let [from, into] = [from, into].map(|table| undo::Keyspace::Table(table.to_owned()));
     let job = undo::Job { target: target.clone(), into, policy: undo::Policy::Blind, is_dry_run: false };
     let (all, mut written) = (undo::Selection::default(), 0);
     let count = |_: &undo::Item, outcome| written += u64::from(outcome == undo::Outcome::Written);
-    undo::run(job, &mut undo::Items::of_table(backup, from, &all), count, report).await?;
+    undo::run(job, &mut undo::Items::new(backup, &from, &all), count, report).await?;
     Ok(written)
 }
 

@@ -102,18 +102,12 @@ impl Undo {
     ) -> Result<(), Failure> {
         let target = reach.shared();
         let cluster = if source.has_time() { cluster_id(target.clone().await?).await? } else { None };
-        let ((mut backup, key), from) =
+        let ((mut backup, _), from) =
             (source.open_for(cluster, say).await?, self.table.as_deref().unwrap_or(into));
         let (origin, count) = self.find(&mut backup, from, selection).await?;
         let (target, moment) = (target.await?, moment(&backup));
         let into = Box::pin(destination(&target, &origin, into)).await?;
-        let items = match &origin {
-            Keyspace::Table(name) => Items::of_table(&mut backup, name, selection),
-            Keyspace::Datacenter(name) => {
-                let values = Backup::open(backup.chain()[0].0, key.as_ref()).await.map_err(failed)?;
-                Items::of_datacenter(&mut backup, values, name, selection)
-            }
-        };
+        let items = Items::new(&mut backup, &origin, selection);
         let mut run = Run { items, count, target, into, moment };
         let is_whole_table = selection.is_all() && matches!(origin, Keyspace::Table(_));
         let policy = match terminal() {

@@ -23,10 +23,11 @@ use super::{
 pub(super) const MAX_CHAIN_BACKUPS: usize = 32;
 
 /// One backup of a chain, and a cursor in it.
+#[derive(Clone)]
 struct Layer {
     source: Source,
     codec: Arc<Codec>,
-    manifest: Manifest,
+    manifest: Arc<Manifest>,
     settings: SettingsDocument,
     fingerprint: u128,
     /// The offsets of the frames that the cursor has not read yet.
@@ -67,7 +68,7 @@ impl Layer {
         Ok(Self {
             source,
             codec,
-            manifest,
+            manifest: Arc::new(manifest),
             settings,
             fingerprint,
             frames: 0..0,
@@ -163,6 +164,11 @@ impl Backup {
         Ok(Self { layers, filter: None, work: Work::default() })
     }
 
+    /// Returns a second cursor at the same place. The two share what has been read so far.
+    pub(crate) fn fork(&self) -> Self {
+        Self { layers: self.layers.clone(), filter: self.filter, work: Work::default() }
+    }
+
     /// Returns the table of contents.
     pub fn manifest(&self) -> &Manifest {
         &self.layers[0].manifest
@@ -223,10 +229,16 @@ impl Backup {
 
     /// Returns the next key and its value, as a shard stores them.
     pub async fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, Error> {
+        self.next_up_to(None).await
+    }
+
+    /// Returns the next pair. If its key sorts after `last`, the cursor stays before that pair.
+    pub(crate) async fn next_up_to(&mut self, last: Option<&[u8]>) -> Result<Option<(Bytes, Bytes)>, Error> {
         loop {
             // Of equal keys this takes the first, which is the newest.
             let least =
                 self.layers.iter().filter_map(|layer| layer.current.as_ref()).min_by_key(|pair| &pair.0);
+            let least = least.filter(|(key, _)| last.is_none_or(|last| key[..] <= *last));
             let Some((key, value)) = least.cloned() else { return Ok(None) };
             for (depth, layer) in self.layers.iter_mut().enumerate() {
                 if let Some((_, passed)) = layer.current.as_ref().filter(|(current, _)| *current == key) {

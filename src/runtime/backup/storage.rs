@@ -352,6 +352,7 @@ async fn join(writes: &mut JoinSet<Result<(), Failure>>, left: usize) -> Result<
 }
 
 /// The bytes of a stored backup.
+#[derive(Clone)]
 pub(super) struct Source {
     pub(super) location: Location,
     pub(super) length: u64,
@@ -360,6 +361,7 @@ pub(super) struct Source {
     cached: Option<(u64, Bytes)>,
 }
 
+#[derive(Clone)]
 enum Layout {
     File(PathBuf),
     Parts(Folder, String),

@@ -1,10 +1,8 @@
 //! Reads the selected cells of a table, or the selected keys of a datacenter, from a backup.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quoring_api::{
-    command::{Cell, KV_COLUMN, Version},
+    command::{Cell, KV_COLUMN},
     ids::{KeyRange, Position},
     lease::LEASE_TABLE,
 };
@@ -16,7 +14,7 @@ use quoring_core::shard::{
     view::Fatal,
 };
 
-use super::item::{Content, Item};
+use super::item::{Content, Item, Keyspace};
 use crate::runtime::backup::{Backup, Error};
 
 /// What follows the key of a large Terraform state in the keys of its chunks.
@@ -61,9 +59,22 @@ async fn next_within(backup: &mut Backup, from: &[u8], to: &[u8]) -> Result<Opti
     Ok(None)
 }
 
+/// Returns the cell with this key, if it exists. The keys of successive calls must ascend.
+async fn look_up(backup: &mut Backup, key: &[u8]) -> Result<Option<Cell>, Error> {
+    while let Some((found, value)) = backup.next_up_to(Some(key)).await? {
+        if found == key {
+            return cell::decode(&value).map(Some).map_err(damaged);
+        }
+    }
+    Ok(None)
+}
+
 /// A cursor over the selected items, shard by shard.
 pub(crate) struct Items<'a> {
     backup: &'a mut Backup,
+    /// A second cursor, for the part of each item that lies earlier in its shard: a cell's lease marker, or a
+    /// Consul key's value. These parts have the order of their items, so none has to stay in memory.
+    parts: Backup,
     selection: &'a Selection,
     of: Origin<'a>,
 }
@@ -75,9 +86,7 @@ enum Origin<'a> {
 
 struct Table<'a> {
     name: &'a str,
-    end: Vec<u8>,
-    /// The selected cells of this shard that have a lease's marker, with its version.
-    marked: BTreeMap<Vec<u8>, Version>,
+    range: (Vec<u8>, Vec<u8>),
 }
 
 struct Datacenter {
@@ -85,27 +94,20 @@ struct Datacenter {
     position: Position,
     range: (Vec<u8>, Vec<u8>),
     copy: CopiedDatacenter,
-    /// A second cursor. All values lie before all records, so one cursor would have to keep the values.
-    values: Backup,
 }
 
 impl<'a> Items<'a> {
-    pub(crate) fn of_table(backup: &'a mut Backup, name: &'a str, selection: &'a Selection) -> Self {
-        let table = Table { name, end: keys::after_table(name), marked: BTreeMap::new() };
-        Self { backup, selection, of: Origin::Table(table) }
-    }
-
-    /// `values` is the same backup, opened again.
-    pub(crate) fn of_datacenter(
-        backup: &'a mut Backup,
-        values: Backup,
-        name: &str,
-        selection: &'a Selection,
-    ) -> Self {
-        let row = consul::row(name);
-        let position = backup.partitioner().position(&row);
-        let (range, copy) = (keys::row(LEASE_TABLE, position, &row), CopiedDatacenter::default());
-        Self { backup, selection, of: Origin::Datacenter(Datacenter { row, position, range, copy, values }) }
+    pub(crate) fn new(backup: &'a mut Backup, of: &'a Keyspace, selection: &'a Selection) -> Self {
+        let of = match of {
+            Keyspace::Table(name) => Origin::Table(Table { name, range: keys::table(name) }),
+            Keyspace::Datacenter(name) => {
+                let row = consul::row(name);
+                let position = backup.partitioner().position(&row);
+                let range = keys::row(LEASE_TABLE, position, &row);
+                Origin::Datacenter(Datacenter { row, position, range, copy: CopiedDatacenter::default() })
+            }
+        };
+        Self { parts: backup.fork(), backup, selection, of }
     }
 
     /// Returns the arcs of the backup's shards that may have items.
@@ -119,44 +121,45 @@ impl<'a> Items<'a> {
 
     /// Puts the cursor before the items of one of the arcs.
     pub(super) async fn seek(&mut self, arc: KeyRange) -> Result<(), Error> {
-        match &mut self.of {
-            Origin::Table(table) => table.marked.clear(),
-            Origin::Datacenter(Datacenter { range, copy, values, .. }) => {
-                values.seek_cells(arc).await?;
-                while let Some((key, cell)) = next_within(values, &range.0, &range.1).await? {
-                    copy.note(keys::read_cell(&key).map_err(damaged)?.column, &cell.bytes)
-                        .map_err(damaged)?;
-                }
-                values.seek_cells(arc).await?;
+        self.backup.seek_cells(arc).await?;
+        self.parts = self.backup.fork();
+        if let Origin::Datacenter(Datacenter { range, copy, .. }) = &mut self.of {
+            let mut first_pass = self.backup.fork();
+            while let Some((key, cell)) = next_within(&mut first_pass, &range.0, &range.1).await? {
+                copy.note(keys::read_cell(&key).map_err(damaged)?.column, &cell.bytes).map_err(damaged)?;
             }
         }
-        self.backup.seek_cells(arc).await
+        Ok(())
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<Item>, Error> {
-        match &mut self.of {
-            Origin::Table(table) => table.next(self.backup, self.selection).await,
-            Origin::Datacenter(datacenter) => datacenter.next(self.backup, self.selection).await,
+        match &self.of {
+            Origin::Table(table) => table.next(self.backup, &mut self.parts, self.selection).await,
+            Origin::Datacenter(datacenter) => {
+                datacenter.next(self.backup, &mut self.parts, self.selection).await
+            }
         }
     }
 }
 
 impl Table<'_> {
-    async fn next(&mut self, backup: &mut Backup, selection: &Selection) -> Result<Option<Item>, Error> {
-        while let Some((key, cell)) = next_within(backup, &[], &self.end).await? {
+    async fn next(
+        &self,
+        backup: &mut Backup,
+        markers: &mut Backup,
+        selection: &Selection,
+    ) -> Result<Option<Item>, Error> {
+        while let Some((key, cell)) = next_within(backup, &self.range.0, &self.range.1).await? {
             let name = keys::read_cell(&key).map_err(damaged)?;
-            if !selection.has_row(&name.row) {
-                continue;
-            }
-            // The table of leases comes first.
-            if keys::is_of_leases(&key) {
-                if let Some((table, column)) =
-                    layout::marked(name.column).filter(|(table, _)| *table == self.name)
-                {
-                    self.marked.insert(keys::cell(table, name.position, &name.row, column), cell.version);
-                }
-            } else if name.table == self.name {
-                let is_ephemeral = self.marked.remove(&key[..]) == Some(cell.version);
+            if selection.has_row(&name.row) && !keys::is_of_leases(&key) {
+                let marker = keys::cell(
+                    LEASE_TABLE,
+                    name.position,
+                    &name.row,
+                    &layout::marker(self.name, name.column),
+                );
+                let is_ephemeral =
+                    look_up(markers, &marker).await?.is_some_and(|it| it.version == cell.version);
                 let (row, column) = (name.row.into_owned(), name.column.to_owned());
                 return Ok(Some(Item { row, column, content: content(cell, 0), is_ephemeral }));
             }
@@ -166,14 +169,18 @@ impl Table<'_> {
 }
 
 impl Datacenter {
-    async fn next(&mut self, backup: &mut Backup, selection: &Selection) -> Result<Option<Item>, Error> {
+    async fn next(
+        &self,
+        backup: &mut Backup,
+        values: &mut Backup,
+        selection: &Selection,
+    ) -> Result<Option<Item>, Error> {
         while let Some((record_key, record)) = next_within(backup, &self.range.0, &self.range.1).await? {
             let column = keys::read_cell(&record_key).map_err(damaged)?.column;
             let key = self.copy.key(column, &record.bytes).map_err(damaged)?;
             let Some(key) = key.filter(|key| selection.has_consul_key(key.name)) else { continue };
             let wanted = keys::cell(LEASE_TABLE, self.position, &self.row, &key.value_column);
-            let found = next_within(&mut self.values, &wanted, &self.range.1).await?;
-            let Some((_, value)) = found.filter(|(found, _)| *found == wanted) else {
+            let Some(value) = look_up(values, &wanted).await? else {
                 return Err(Error::Damaged("a Consul key has no value".into()));
             };
             return Ok(Some(Item {
