@@ -121,5 +121,6 @@ async fn open_newest(
             Err(error) => return Err(failed(format!("{place}: {error}"))),
         }
     }
-    Err(none(format!("the oldest began at {}", rfc3339(oldest.begun))))
+    let state = if oldest.begun <= at { "none was complete by then, and " } else { "" };
+    Err(none(format!("{state}the oldest began at {}", rfc3339(oldest.begun))))
 }

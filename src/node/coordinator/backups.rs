@@ -6,7 +6,7 @@ use quoring_api::error::Error;
 use quoring_core::{
     additions::{AddedCommand, AnyCommand},
     coordinator::{
-        backups::{Change, Job, unknown_job},
+        backups::{Change, Job, JobState, unknown_job},
         command::Command,
     },
 };
@@ -45,6 +45,17 @@ pub(super) async fn forget(
 ) -> Result<Job, Error> {
     group.read_barrier(deadline).await?;
     let job = recorded(coordinator, &id)?;
+    // The schedule knows by this job that its destination is not new, and which backup must stay.
+    let is_last_good = {
+        let state = coordinator.shared.state();
+        state.backup_schedule().is_some()
+            && state.backups().scheduled().find(|it| it.state == JobState::Done).is_some_and(|it| it.id == id)
+    };
+    if is_last_good {
+        return Err(Error::Refused(format!(
+            "backup {id} is the last good one of the schedule, which needs its job"
+        )));
+    }
     propose(group, &AnyCommand::Added(AddedCommand::ForgetBackup(id)), deadline).await?.into_result()?;
     Ok(job)
 }

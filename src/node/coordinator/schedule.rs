@@ -77,7 +77,7 @@ pub(super) async fn set(
 ) -> Result<ScheduleStatus, Error> {
     let mut unchecked = Vec::new();
     if let Some(policy) = &policy {
-        // `--now` repeats the schedule, and is the remedy of a failure. It must not adopt an empty mount point.
+        // The remedy of a failure, `--now`, repeats the schedule. It must not adopt an empty mount point.
         let present = coordinator.shared.state().backup_schedule().filter(|it| it.since.is_some());
         let needs_mark = present.is_some_and(|it| it.policy.to == policy.to)
             && coordinator.shared.state().backups().has_written_to(&policy.to);
@@ -207,6 +207,7 @@ impl<'c> Run<'c> {
             && let Err(error) = Box::pin(self.make_room(&destination, &catalog, last)).await
         {
             tracing::warn!(%error, "prune backups after a failure");
+            *self.coordinator.prune_error.lock() = Some(error.to_string());
         }
         if destination.is_directory() {
             let now = self.coordinator.node.host.clock().now();
@@ -216,8 +217,8 @@ impl<'c> Run<'c> {
         Ok(catalog)
     }
 
-    /// Removes the chains that would expire with the next backup, which may not fit beside them. The last good
-    /// backup is first read back again, because damage to it may be the cause of the failure.
+    /// Removes the chains that would expire with the next backup, which may not fit beside them. The last
+    /// good backup is first read back again, because damage to it may be the cause of the failure.
     async fn make_room(
         &self,
         destination: &Destination,
@@ -244,7 +245,9 @@ impl<'c> Run<'c> {
             let verified = timeout_at(deadline, job::verify(&done, key.as_ref())).await;
             verified.unwrap_or_else(|_| Err(backup::Error::Storage(format!("reading {good} takes too long"))))
         });
-        self.coordinator.destinations.step(&policy.to, deadline, verify).await?;
+        self.coordinator.destinations.step(&policy.to, deadline, verify).await.map_err(|error| {
+            backup::Error::Storage(format!("the last good backup, {good}, no longer verifies: {error}"))
+        })?;
         self.remove(destination, names, last).await
     }
 

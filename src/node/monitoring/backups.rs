@@ -46,15 +46,14 @@ pub(super) fn findings(roles: &Roles) -> Vec<Finding> {
 /// Returns the detail and the remedy of what has failed.
 fn failure(status: &ScheduleStatus) -> Option<(String, String)> {
     let retry = RETRY.to_owned();
-    let Some(job) = &status.failed else {
-        return status
-            .prune_error
-            .as_ref()
-            .map(|why| (format!("old backups cannot be removed: {why}"), retry));
-    };
+    let unpruned = status.prune_error.as_ref().map(|why| format!("old backups cannot be removed: {why}"));
+    let Some(job) = &status.failed else { return Some((unpruned?, retry)) };
+    let also = unpruned.map(|it| format!("; and {it}")).unwrap_or_default();
     let (id, node, why) = (&job.id, &job.node, job.error.as_deref().unwrap_or("the cause is unknown"));
     Some(match status.schedule.as_ref().filter(|_| job.is_scheduled()) {
-        Some(schedule) => (format!("the scheduled backup to {} failed at {node}: {why}", schedule.to), retry),
+        Some(schedule) => {
+            (format!("the scheduled backup to {} failed at {node}: {why}{also}", schedule.to), retry)
+        }
         None => (
             format!("the backup to {} failed at {node}: {why}", job.to),
             format!(

@@ -104,6 +104,8 @@ async fn a_schedule_outlasts_damage_and_prunes_only_its_own_backups() {
     until(&cluster, "an empty mount point fails", |it| it["failed"].to_string().contains("not mounted"))
         .await;
     run(&cluster, "backup schedule --keep 1d").await.fails(1, &["not mounted"]);
+    let good = cluster.any().get(SCHEDULE).await.json()["last_good"]["id"].take();
+    run(&cluster, &format!("backup forget {}", good.as_str().unwrap())).await.fails(1, &["last good"]);
     run(&cluster, "backup schedule --now").await.fails(1, &["not mounted", "create that file"]);
     fs::remove_dir_all(&to).unwrap();
     fs::rename(&away, &to).unwrap();
