@@ -11,7 +11,10 @@ use clap::{Args, Subcommand};
 
 use self::rotation::{Survey, failed};
 use super::exit::{Failure, print_line};
-use crate::runtime::tls::{CertDirectory, Holder, Issued};
+use crate::runtime::{
+    shell::quote,
+    tls::{CertDirectory, Holder, Issued},
+};
 
 /// Create a CA, and TLS certificates for nodes and clients
 ///
@@ -26,8 +29,8 @@ use crate::runtime::tls::{CertDirectory, Holder, Issued};
     quoring serve 8080 --listen 10.0.0.1 --tls-cert tls/db1.pem --tls-key tls/db1.key --tls-ca tls/ca.pem\n  \
     curl --cacert tls/ca.pem https://10.0.0.1:8080/readyz")]
 pub(super) struct Cert {
-    /// The directory for certificates and keys [default: tls; if that has no CA, status and retire use the
-    /// directory with the CA of ./cluster.toml]
+    /// The directory for certificates and keys [default: tls; status and retire prefer the directory with
+    /// the CA of ./cluster.toml]
     #[arg(long, global = true)]
     dir: Option<PathBuf>,
     /// The number of days for which the certificate is valid [default: 3650 for the CA, otherwise 365]
@@ -100,17 +103,22 @@ impl Cert {
 
     /// Also finds the CA of `quoring up --tls`, which is in the cluster's data directory.
     fn surveyed_dir(&self, survey: &Survey) -> PathBuf {
-        let may_search = self.dir.is_none() && !self.dir().join("ca.pem").exists();
-        may_search.then(|| survey.local_dir()).flatten().unwrap_or_else(|| self.dir().to_owned())
+        self.dir.clone().or_else(|| survey.local_dir()).unwrap_or_else(|| self.dir().to_owned())
     }
 
     fn make_authority(&self) -> Result<(), Failure> {
         let dir = CertDirectory::create(self.dir()).map_err(failed)?;
         self.check_vacant("ca", "rotate the CA")?;
+        let shown = quote(&self.dir().to_string_lossy()).into_owned();
         if dir.add_authority("Quoring", self.valid(3650)).map_err(failed)? {
             tracing::warn!(
                 "the old CA stays trusted; renew all certificates, install them with the new ca.pem, and end the \
-                 rotation with quoring cert retire"
+                 rotation with quoring cert retire --dir {shown}"
+            );
+        } else if self.renew {
+            tracing::warn!(
+                "{shown} had no CA to rotate, so no cluster trusts this new one; name a cluster's directory with \
+                 --dir, such as data/tls"
             );
         }
         self.print_path("ca")

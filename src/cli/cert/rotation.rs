@@ -46,14 +46,14 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    /// Returns the directory with the CA of `./cluster.toml`, unless other servers are asked.
+    /// Returns the directory with the CA's key of `./cluster.toml`, unless another cluster is asked.
     pub(super) fn local_dir(&self) -> Option<PathBuf> {
-        if self.connection.names_server() {
-            return None;
-        }
         let launcher = Launcher::open(Path::new(Config::DEFAULT_PATH), "quoring".into()).ok()?;
+        let is_asked = !self.connection.names_server()
+            || launcher.nodes().iter().any(|node| self.connection.names_local_port(node.port));
         // The parent of a bare file name would be empty.
-        Path::new(".").join(&launcher.config().tls.as_ref()?.ca).parent().map(Path::to_owned)
+        let dir = Path::new(".").join(&launcher.config().tls.as_ref()?.ca).parent()?.to_owned();
+        (is_asked && dir.join("ca.key").exists()).then_some(dir)
     }
 
     pub(super) fn status(&self, dir: &Path) -> Result<(), Failure> {
@@ -61,7 +61,9 @@ impl Survey {
         let (nodes, missing) = self.until(|node| {
             let differs =
                 format!("trusts other CAs than {} lists; copy that file there", dir.join("ca.pem").display());
-            (node.trusted != rotation.trusted).then_some(differs).or_else(|| lag(node, &rotation))
+            (node.trusted != rotation.trusted && shares_ca(node, &rotation))
+                .then_some(differs)
+                .or_else(|| lag(node, &rotation))
         })?;
         let old = if rotation.old.is_empty() { "none".to_owned() } else { words::list(&rotation.old) };
         print_line(&format!("current CA: {}; old CAs: {old}\n", rotation.current))?;
@@ -145,9 +147,16 @@ async fn ask(client: &Client) -> Result<Nodes, Failure> {
     Ok(stream::iter(&diagnosis.nodes).map(ask).buffered(MAX_CONCURRENT_REPORTS).collect().await)
 }
 
+/// The files of an unrelated CA would cut a node off, so nobody must be told to copy them.
+fn shares_ca(node: &AuthoritiesInUse, rotation: &Rotation) -> bool {
+    node.trusted.iter().any(|trusted| rotation.trusted.contains(trusted))
+}
+
 /// Says which step of the rotation a node lacks.
 fn lag(node: &AuthoritiesInUse, rotation: &Rotation) -> Option<String> {
-    let step = if !node.trusted.contains(&rotation.current) {
+    let step = if !shares_ca(node, rotation) {
+        "trusts no CA of this directory, which may be another cluster's; name the right one with --dir"
+    } else if !node.trusted.contains(&rotation.current) {
         "does not trust the current CA; copy ca.pem there"
     } else if node.issuer.as_ref() != Some(&rotation.current) {
         "has no certificate of the current CA; renew its certificate, and copy it there with its key"

@@ -207,7 +207,9 @@ impl CertDirectory {
     fn signer(&self) -> Result<Signer> {
         let dir = self.path.display();
         let mut files = Issued::read(&self.path, "ca").map_err(|error| {
-            anyhow::anyhow!("cannot read {dir}/ca.pem and ca.key: {error}; see quoring cert ca")
+            anyhow::anyhow!(
+                "cannot read {dir}/ca.pem and ca.key: {error}; check --dir, or see quoring cert ca"
+            )
         })?;
         let key = KeyPair::from_pem(&files.key).with_context(|| {
             format!("{dir}/ca.key must hold only a key in PKCS #8, as openssl pkey writes it")

@@ -75,8 +75,9 @@ async fn up_with_tls_answers_curl_and_the_command_line() {
     let status: Value =
         serde_json::from_str(&local.run(&["status", "--json"]).await.exits(0).stdout).unwrap();
     assert!(status["nodes"].as_array().unwrap().iter().all(|node| node["health"] == "ready"), "{status}");
+    assert!(local.run(&["cert", "ca", "--renew"]).await.exits(0).stderr.contains("had no CA to rotate"));
     local.run(&["cert", "status", "--wait=20s"]).await.exits(0);
-    local.run(&["cert", "status", "--dir=tls"]).await.fails(1, &["cannot read tls/ca.pem"]);
+    local.run(&["cert", "status", "--dir=tls"]).await.exits(1).names("another cluster's");
     local.down().await;
 }
 
