@@ -1,7 +1,7 @@
 //! `quoring status`: the nodes and shards of a `cluster.toml` on this machine, or of the cluster of any node.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -12,12 +12,14 @@ use futures_util::{
     future::{join, join3},
     stream,
 };
+use hyper::StatusCode;
 use quoring_api::{
     bodies::{
         backups::ScheduleStatus,
         diagnosis::{Finding, NodeState, Severity},
     },
     secret::LOCAL_TOKEN_FILE,
+    text::printable,
 };
 use quoring_client::{Client, Server};
 use quoring_core::{
@@ -143,6 +145,12 @@ impl Status {
             Ok(diagnosis) => Some(diagnosis),
             // An older node lacks the route.
             Err(error) if error.is_not_found() => None,
+            // A secured node outside a cluster cannot check tokens. Its readiness check tells anybody why.
+            Err(error) if error.status() == Some(StatusCode::SERVICE_UNAVAILABLE) => {
+                let Err(why) = client.ready().await else { return Err(error.into()) };
+                let why = format!("{} is not ready: {why}", client.server());
+                return Err(Failure::Failed(printable::line(&why).into_owned()));
+            }
             Err(error) if self.connection.names_server() || error.status().is_some() => {
                 return Err(error.into());
             }
@@ -242,10 +250,14 @@ fn members_of(cluster: &Cluster) -> Vec<NodeState> {
 /// Returns the members with their health, coordinators first. A member that has sent the server no report is
 /// asked at the address that it advertises.
 async fn nodes(client: &Client, members: Vec<NodeState>) -> Vec<RemoteNode> {
+    let reporting: BTreeSet<_> =
+        members.iter().filter(|it| it.vitals.is_some()).map(|it| it.addr.clone()).collect();
     let probe = async |member: NodeState| {
         let health = match member.state.as_str() {
             "ready" => Health::Ready,
             "unready" => Health::Unready,
+            // Its successor at that address would answer for it.
+            _ if reporting.contains(&member.addr) => Health::Unreachable,
             _ => health(client, &member.addr).await,
         };
         let (role, id) = match (member.worker, member.coordinates) {

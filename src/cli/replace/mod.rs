@@ -290,7 +290,7 @@ fn without_scheme(name: &str) -> &str {
 /// tell a repeated command from a mistyped name.
 async fn has_left(client: &Client, name: &str) -> Result<bool, Failure> {
     let events = client.events(MAX_SEARCHED_DEPARTURES, Some("leave")).await?.events;
-    let worker = format!("worker {name} ");
+    let worker = format!("Worker {name} ");
     Ok(events.iter().any(|event| event.node.as_deref() == Some(name) || event.text.starts_with(&worker)))
 }
 
