@@ -193,7 +193,7 @@ impl Host {
         self.heartbeats.is_disk_full(node)
     }
 
-    /// Returns the room beyond the reserve up to which this disk counts as full, because a snapshot did not fit.
+    /// Returns the most room beyond the reserve that was not enough for a snapshot.
     pub(crate) fn needed_bytes(&self) -> u64 {
         self.incoming_snapshots.needed_bytes()
     }

@@ -61,12 +61,9 @@ pub(super) fn replacement(roles: &Roles) -> String {
 fn other_coordinators(roles: &Roles) -> String {
     let Some(map) = roles.node.router.map() else { return String::new() };
     let others = map.coordinators.iter().filter(|(id, _)| Some(**id) != roles.node.id());
-    let urls: Vec<_> = others.map(|(_, other)| words::url(&other.addr, requires_tls(roles))).collect();
+    let urls: Vec<_> =
+        others.map(|(_, other)| words::url(&other.addr, roles.node.links.requires_tls())).collect();
     urls.join(",")
-}
-
-fn requires_tls(roles: &Roles) -> bool {
-    roles.monitor.get().is_some_and(|monitor| monitor.requires_tls())
 }
 
 pub(in crate::node) fn present(roles: &Roles) -> Vec<Finding> {
@@ -75,7 +72,7 @@ pub(in crate::node) fn present(roles: &Roles) -> Vec<Finding> {
 }
 
 fn health_command(roles: &Roles) -> String {
-    words::health_command(&roles.node.advertise, requires_tls(roles))
+    words::health_command(&roles.node.advertise, roles.node.links.requires_tls())
 }
 
 /// The asking node adds the effect on the shards, because only it knows the other disks.

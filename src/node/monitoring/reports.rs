@@ -44,7 +44,7 @@ pub(in crate::node) async fn report(roles: &Roles) -> Result<Report, Error> {
     let contacts = PeerContacts::of(node);
     Ok(Report {
         addr: node.advertise.to_string(),
-        is_secure: monitor.requires_tls(),
+        is_secure: node.links.requires_tls(),
         is_only_worker: false,
         is_ready: roles.ready().is_ok(),
         vitals,

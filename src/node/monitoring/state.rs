@@ -52,9 +52,4 @@ impl Monitor {
         let (samples, measured) = (Samples::new(started).into(), watch::Sender::new(none));
         Self { config, tls, prometheus, started, samples, measured, wanted: Notify::new() }
     }
-
-    /// Returns whether the node's clients need TLS.
-    pub(super) fn requires_tls(&self) -> bool {
-        self.config.tls.as_ref().is_some_and(|tls| tls.mode == config::TlsMode::Required)
-    }
 }

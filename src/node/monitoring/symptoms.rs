@@ -296,7 +296,7 @@ impl Symptoms<'_> {
             format!("the replicas of {} on {names} lag by up to {most} log entries", words::shards(&shards));
         let remedy = format!(
             "check disk and network there; for what the node knows, run `{}`",
-            words::health_command(first, self.monitor.requires_tls())
+            words::health_command(first, self.roles.node.links.requires_tls())
         );
         let mut finding = kinds::REPLICA_LAGGING.finding(detail, remedy);
         finding.nodes =
@@ -388,7 +388,7 @@ impl Symptoms<'_> {
         // curl makes one request for each item in braces.
         let ids = shards.iter().map(GroupId::to_string).reduce(|all, id| format!("{all},{id}"))?;
         let ids = if shards.len() > 1 { format!("{{{ids}}}") } else { ids };
-        let node = words::url(&self.roles.node.advertise, self.monitor.requires_tls());
+        let node = words::url(&self.roles.node.advertise, self.roles.node.links.requires_tls());
         let url =
             format!("{}/cluster/shards/{ids}/time", self.monitor.config.public_url.as_ref().unwrap_or(&node));
         let remedy = format!("set the clocks; once they are right, run `curl -X POST {}`", quote(&url));

@@ -13,7 +13,7 @@ use crate::runtime::tls::Tls;
 const TRUST_TRIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Links {
-    /// Returns whether this node talks to others only with TLS.
+    /// Returns whether this node talks to nodes and clients only with TLS.
     pub(crate) fn requires_tls(&self) -> bool {
         matches!(&self.transport, Transport::Tcp { tls: Some(tls), .. } if tls.is_required())
     }
