@@ -19,7 +19,7 @@ const BATCH: usize = 100;
 const SHORT_BYTES: f64 = (ROWS * VALUE_BYTES / 2) as f64;
 
 /// The smallest memtables allowed, so that logs are short.
-const MEMTABLES: &[&str] = &["--memtables", "12MiB"];
+pub(super) const MEMTABLES: &[&str] = &["--memtables", "12MiB"];
 
 /// Ids registered with the coordinators: enough for several blocks of their state's file.
 const IDS: usize = 1_000;
@@ -29,7 +29,7 @@ const PINGS_AT_ONCE: usize = 32;
 /// Timeout of a stop that flushes everything.
 const STOP: Duration = Duration::from_secs(20);
 
-fn value(row: usize) -> String {
+pub(super) fn value(row: usize) -> String {
     // Hardly compressible, so that the files have many blocks.
     let mut state = row as u64 + 1;
     let next = |_| {
@@ -68,7 +68,7 @@ async fn read_rows(node: &Node, query: &str) {
 }
 
 /// Flips bits in the largest table of a stopped node, and returns the file's name.
-fn flip_bits(node: &Node) -> String {
+pub(super) fn flip_bits(node: &Node) -> String {
     let files = fs::read_dir(node.dir.join("data")).unwrap().map(|entry| entry.unwrap().path());
     let tables = files.filter(|path| path.extension().is_some_and(|end| end == "sst"));
     let path = tables.max_by_key(|path| fs::metadata(path).unwrap().len()).unwrap();

@@ -15,7 +15,7 @@ use super::preload;
 #[derive(Debug)]
 pub(crate) struct WallClock {
     library: PathBuf,
-    /// The file with the clock's offset in seconds; a process reads it whenever it asks for the time.
+    /// The file with the clock's offsets in seconds; a process reads it whenever it asks for the time.
     off: PathBuf,
 }
 
@@ -24,7 +24,7 @@ impl WallClock {
     pub(crate) fn new(dir: &Path) -> Self {
         let library = preload::compile(dir, "clock", include_str!("clock.c"));
         let off = dir.join("off");
-        fs::write(&off, 0i64.to_le_bytes()).unwrap();
+        fs::write(&off, [0; 16]).unwrap();
         Self { library, off }
     }
 
@@ -35,8 +35,18 @@ impl WallClock {
 
     /// Sets how far the clock is ahead, seconds; 0 makes it correct.
     pub(crate) fn is_ahead(&self, seconds: i64) {
+        self.write(0, seconds);
+    }
+
+    /// Lets time pass at once, for timers too, as if the process had been frozen.
+    pub(crate) fn skip(&self, seconds: i64) {
+        let skipped = i64::from_le_bytes(fs::read(&self.off).unwrap()[8..].try_into().unwrap());
+        self.write(8, skipped + seconds);
+    }
+
+    fn write(&self, at: u64, seconds: i64) {
         // Written in place: the processes have the file mapped.
         let file = OpenOptions::new().write(true).open(&self.off).unwrap();
-        assert_eq!(pwrite(&file, &seconds.to_le_bytes(), 0).unwrap(), 8);
+        assert_eq!(pwrite(&file, &seconds.to_le_bytes(), at).unwrap(), 8);
     }
 }

@@ -1,5 +1,5 @@
 //! The table from each failure to the words that an operator sees. The tests that cause a failure look it up
-//! here, and `faults/remedies.rs` also follows the remedies. With `QUORING_SCREENSHOTS=DIR`, the tests open
+//! here, and `faults/remedies` also follows the remedies. With `QUORING_SCREENSHOTS=DIR`, the tests open
 //! the console in Chromium, and keep its picture.
 
 use std::{env, path::Path, process::Stdio, sync::LazyLock};
@@ -64,7 +64,7 @@ const FAILURES: &[(&str, &str, &[&str])] = &[
     ("a cut", "network-cut", &["NODE runs, but cannot be reached from", "repair the network"]),
     ("a lost only copy", "shards-unavailable", &["the only copy of", "NODE is down", "restore a backup"]),
     ("a shard that could not be compared", "shards-unverified", &["not known to be equal", "quoring verify"]),
-    ("a rolled back directory", "node-down", &["NODE runs, but takes no part", "quoring health --server http://NODE"]),
+    ("a rolled back directory", "node-down", &["NODE runs, but takes no part", "quoring health --server http", "://NODE"]),
     ("an own rolled back directory", "node-not-ready", &["was rolled back", "remove the directory"]),
     ("a worker with another time", "node-not-ready", &["NODE is not ready", "clock"]),
     ("clocks that were ahead", "shard-time-ahead", &["TTLs stand still", "NODE/cluster/shards/"]),
@@ -76,19 +76,25 @@ const FAILURES: &[(&str, &str, &[&str])] = &[
     ("a fenced only copy", "shards-unavailable", &["no replica that may serve", "remove the file DIVERGED"]),
     ("a damaged store", "store-damaged", &["NODE is damaged", "check its disk"]),
     ("a wiped directory", "node-down", &["NODE is gone, and another node has its address"]),
+    ("a wiped coordinator", "node-down", &["NODE is gone", "quoring coordinators add NODE"]),
+    ("an own wiped coordinator", "node-not-ready", &["is new or was lost", "quoring coordinators add NODE"]),
     ("a foreign directory", "node-not-ready", &["clusters never merge"]),
 ];
 
 /// An order to start a node, with the nodes that it names.
 static START_ORDER: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\brestart [^;]*").unwrap());
 
-fn addr(node: &Node) -> String {
+pub(crate) fn addr(node: &Node) -> String {
     format!("{}:{}", host_of(node.port), node.port)
 }
 
-fn row(failure: &str, failed: Option<&Node>) -> (&'static str, Vec<String>) {
+pub(crate) fn row(failure: &str, failed: Option<&Node>) -> (&'static str, Vec<String>) {
     let (_, kind, words) = FAILURES.iter().find(|(name, ..)| *name == failure).expect("the table has it");
     (kind, words.iter().map(|word| word.replace("NODE", &failed.map(addr).unwrap_or_default())).collect())
+}
+
+pub(crate) fn failures() -> impl Iterator<Item = &'static str> {
+    FAILURES.iter().map(|(name, ..)| *name)
 }
 
 pub(crate) fn kind_of(failure: &str) -> &'static str {
@@ -101,16 +107,38 @@ fn has_words(text: &str, words: &[String]) -> bool {
     words.iter().all(|word| text.contains(word))
 }
 
-/// Returns the finding of a failure in the output of `quoring status`.
-pub(crate) fn find_in<'a>(status: &'a str, failure: &str, failed: &Node) -> Option<&'a str> {
-    status.split("\n\n").find(|finding| has_words(finding, &row(failure, Some(failed)).1))
+/// Looks for the finding of a failure in a JSON list, and returns those of its words that people see.
+pub(crate) fn shown_words(
+    findings: &Value,
+    failure: &str,
+    failed: Option<&Node>,
+) -> Result<Vec<String>, String> {
+    let (kind, mut words) = row(failure, failed);
+    let all = findings.as_array().unwrap();
+    let is_it = |finding: &Value| finding["kind"] == kind && has_words(&finding.to_string(), &words);
+    let index =
+        all.iter().position(is_it).ok_or_else(|| format!("no {kind} with {words:?} in {findings:#}"))?;
+    // People see only the first remedy of each cause.
+    if all[..index].iter().any(|earlier| earlier["cause"] == all[index]["cause"]) {
+        words.retain(|word| all[index]["detail"].as_str().unwrap().contains(word));
+    }
+    Ok(words)
 }
 
-/// Returns the printed commands that act on the cluster. Those that act on the machine must not run in a
-/// test.
+/// Returns the paragraph with these words in the output of `quoring status`.
+pub(crate) fn find_in<'a>(status: &'a str, words: &[String]) -> Option<&'a str> {
+    status.split("\n\n").find(|finding| has_words(finding, words))
+}
+
+/// Returns the printed commands, apart from the fixed ones for the machine, such as `timedatectl`.
 pub(crate) fn commands_in(printed: &str) -> Vec<String> {
     let commands = printed.lines().filter_map(|line| Some(line.strip_prefix("    ")?.split_once("run ")?.1));
-    commands.filter(|it| it.starts_with("quoring ") || it.starts_with("curl ")).map(str::to_owned).collect()
+    // The reason why a node is not ready has its commands in backticks.
+    let commands = printed.split('`').skip(1).step_by(2).chain(commands);
+    commands
+        .filter(|it| ["quoring ", "curl ", "df "].iter().any(|name| it.starts_with(name)))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Runs a command line in a shell that knows nothing of the cluster.
@@ -125,18 +153,9 @@ pub(crate) async fn paste(dir: &Path, line: &str) -> Output {
 /// Checks that `observer` has the finding of a failure now, and that `quoring status` prints it with whole
 /// commands. No finding may tell the operator to start the `failed` node while it runs.
 pub(crate) async fn check_named(observer: &Node, failure: &str, failed: Option<&Node>) -> Result<(), String> {
-    let (kind, mut words) = row(failure, failed);
     let answer =
         observer.http().get("/cluster/diagnosis").attempt().await.map_err(|why| format!("{why:?}"))?;
-    let findings = answer.is(200).json()["findings"].take();
-    let all = findings.as_array().unwrap();
-    let is_it = |finding: &Value| finding["kind"] == kind && has_words(&finding.to_string(), &words);
-    let index =
-        all.iter().position(is_it).ok_or_else(|| format!("no {kind} with {words:?} in {findings:#}"))?;
-    // People see only the first remedy of each cause.
-    if all[..index].iter().any(|earlier| earlier["cause"] == all[index]["cause"]) {
-        words.retain(|word| all[index]["detail"].as_str().unwrap().contains(word));
-    }
+    let words = shown_words(&answer.is(200).json()["findings"], failure, failed)?;
     let root = observer.log.parent().unwrap();
     let status = quoring(root, &["status", "--server", &addr(observer)]).await;
     if !has_words(&status.stdout, &words) {

@@ -68,7 +68,7 @@ pub(crate) async fn in_network(test: &str, run: impl AsyncFnOnce(Network)) {
     let out = fs::File::create(&log).unwrap();
     let mut command = Command::new(own[0]);
     command.args(&own[1..]).args(["setpriv", "--pdeathsig", "KILL", "--"]);
-    command.arg(env::current_exe().unwrap()).args(["--exact", test, "--nocapture"]);
+    command.arg(env::current_exe().unwrap()).args(["--exact", test, "--nocapture", "--include-ignored"]);
     command
         .env(INSIDE_NETWORK_VARIABLE, "1")
         .stdin(Stdio::null())

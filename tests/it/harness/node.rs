@@ -90,6 +90,11 @@ impl Node {
         self.prefix = prefix;
     }
 
+    /// Adds commands after those that precede the node's own already.
+    pub(crate) fn add_command_prefix(&mut self, prefix: Vec<OsString>) {
+        self.prefix.extend(prefix);
+    }
+
     /// Replaces the coordinators' addresses in the node's arguments.
     pub(super) fn set_coordinators(&mut self, addresses: &str) {
         let flag = |name: &str| 1 + self.args.iter().position(|arg| arg == name).expect("it has seeds");

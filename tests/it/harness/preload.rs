@@ -29,8 +29,9 @@ pub(super) fn command_prefix(library: &Path, files: &[(&str, &Path)]) -> Vec<OsS
         set.push(path);
         set
     };
-    let sets = [("LD_PRELOAD", library)].into_iter().chain(files.iter().copied()).map(set);
-    [OsString::from("env")].into_iter().chain(sets).collect()
+    // An earlier prefix may have named another library.
+    let shell = ["sh", "-c", r#"exec env "LD_PRELOAD=$LD_PRELOAD $0" "$@""#].map(OsString::from);
+    shell.into_iter().chain([library.into()]).chain(files.iter().copied().map(set)).collect()
 }
 
 /// Returns the command prefix that gives a process the slow resolver of `names.c`.
