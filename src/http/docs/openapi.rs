@@ -621,6 +621,12 @@ mod tests {
         }
     }
 
+    /// A generator of clients would give such a type a number.
+    #[test]
+    fn every_optional_object_has_a_name() {
+        assert!(!document(ROUTES).to_string().contains(r#""type":["object","null"]"#));
+    }
+
     #[test]
     fn every_documented_status_is_used() {
         for route in ROUTES {

@@ -122,7 +122,8 @@ pub struct Backups {
 /// The body of `PUT /backups/schedule`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(inline)]
+// Requests and responses share this schema, so both must require the same fields.
+#[schemars(extend("required" = ["to", "every", "keep"]))]
 #[non_exhaustive]
 pub struct BackupSchedule {
     /// The destination, in which each backup gets a folder.
