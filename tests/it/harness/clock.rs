@@ -33,6 +33,12 @@ impl WallClock {
         preload::command_prefix(&self.library, &[("CLOCK_OFF", &self.off)])
     }
 
+    /// Returns the environment that gives a process this clock.
+    pub(crate) fn variables(&self) -> [(&'static str, String); 2] {
+        [("LD_PRELOAD", &self.library), ("CLOCK_OFF", &self.off)]
+            .map(|(name, path)| (name, path.display().to_string()))
+    }
+
     /// Sets how far the clock is ahead, seconds; 0 makes it correct.
     pub(crate) fn is_ahead(&self, seconds: i64) {
         self.write(0, seconds);

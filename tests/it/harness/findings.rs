@@ -133,8 +133,6 @@ pub(crate) fn find_in<'a>(status: &'a str, words: &[String]) -> Option<&'a str> 
 /// Returns the printed commands, apart from the fixed ones for the machine, such as `timedatectl`.
 pub(crate) fn commands_in(printed: &str) -> Vec<String> {
     let commands = printed.lines().filter_map(|line| Some(line.strip_prefix("    ")?.split_once("run ")?.1));
-    // The reason why a node is not ready has its commands in backticks.
-    let commands = printed.split('`').skip(1).step_by(2).chain(commands);
     commands
         .filter(|it| ["quoring ", "curl ", "df "].iter().any(|name| it.starts_with(name)))
         .map(str::to_owned)

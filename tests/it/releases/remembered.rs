@@ -154,11 +154,7 @@ impl Record {
         let clock = WallClock::new(&local.dir.path().join("clock"));
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
         clock.is_ahead(self.ended_at - i64::try_from(now).unwrap());
-        // The prefix is `env` and its assignments.
-        let prefix = clock.command_prefix();
-        let assignments = prefix[1..].iter().map(|word| word.to_str().unwrap().split_once('=').unwrap());
-        let variables: Vec<_> = assignments.map(|(name, value)| (name, value.to_owned())).collect();
-        finish(spawn_with(local.dir.path(), args, &variables), b"").await.exits(0);
+        finish(spawn_with(local.dir.path(), args, &clock.variables()), b"").await.exits(0);
     }
 
     /// Asserts all that the directories and the backup have in common.

@@ -182,7 +182,8 @@ impl Site {
         self.open.borrow_mut().insert(kind);
         eventually(failure, HEAL, async || {
             let why = self.run("status").await.exits(1).stderr.replace("localhost", "127.0.0.1");
-            find_in(&why, &words).map(commands_in).ok_or(why)
+            let in_backticks = |text: &str| text.split('`').skip(1).step_by(2).map(str::to_owned).collect();
+            find_in(&why, &words).map(in_backticks).ok_or(why)
         })
         .await
     }
