@@ -49,12 +49,18 @@ async fn a_stop_ends_every_wait_and_only_a_recovery_loses_positions() {
 
     // Watches of etcd fell silent after an election (etcd-io/etcd#589).
     put_once(other, "b", "1").await;
+    // A restart gives back all time since the last entry, so the lease must lose time before that entry.
+    let before = left().await;
+    eventually("the lease counts down", HEAL, async || {
+        let now = left().await;
+        if now + 1_500 < before { Ok(()) } else { Err(now.to_string()) }
+    })
+    .await;
     decided(other.delete("/kv/a").header("idempotency-key", "delete")).await.is(200);
     let expected = ["delete a value", "put b value 1"];
     assert_eq!(by_row(&lasting.changes(2).await), expected);
 
     // The position is from a node that has missed both changes.
-    let before = left().await;
     cluster.kill_all();
     cluster.restart_all().await;
     assert_eq!(by_row(&Stream::since(node, KEYS, &start).await), expected);
