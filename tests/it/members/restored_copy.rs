@@ -4,7 +4,10 @@
 use std::{fs, path::Path, process::Command};
 
 use super::workers::{groups, until_shown};
-use crate::harness::{Cluster, HEAL, Load, Node, Role, Spec, eventually, until_named};
+use crate::{
+    faults::verify::until_says,
+    harness::{Cluster, HEAL, Load, Node, Role, Spec, eventually, until_named},
+};
 
 const QUICK: &str = "ping_interval = \"200ms\"\ninactive_after = \"1500ms\"\nreplace_after = \"4s\"";
 
@@ -70,6 +73,8 @@ async fn worker_restored_from_an_older_copy_is_excluded() {
         until_copy_is_reported(victim, "remove the directory").await;
         until_named(victim, "an own rolled back directory", Some(victim)).await;
         until_named(&cluster.nodes[0], "a rolled back directory", Some(victim)).await;
+        let command = format!("quoring health --server http://127.0.0.1:{}", victim.port);
+        until_says(&cluster.nodes[0], "/cluster/diagnosis", &command).await;
         load.until_more(30).await;
         let status = cluster.status().await.unwrap();
         let leaders = status["shards"].as_array().unwrap().iter().map(|shard| shard["leader"].as_str());

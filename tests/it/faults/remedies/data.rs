@@ -60,6 +60,7 @@ async fn lost_backups_and_restored_schedules_are_settled() {
     let choices = site.see_among(2, "a restored schedule", 0).await;
     site.follow(&choices[..1]).await;
     site.paste_all(&choices[1..]).await;
+    site.until_gone("a restored schedule").await;
 }
 
 #[tokio::test]
