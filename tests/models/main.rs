@@ -10,5 +10,6 @@ mod bootstrap;
 mod changes;
 mod explore;
 mod membership;
+mod ranges;
 mod split;
 mod transactions;
