@@ -16,7 +16,12 @@ use quoring_api::{
     ids::{ClusterId, Epoch, GroupId, KeyRange},
     transaction::Step,
 };
-use quoring_core::{additions::AnyQuery, auth::TokenId, ring::map::IndexedMap, shard::consul};
+use quoring_core::{
+    additions::{AddedQuery, AnyQuery, AnyReply, AnyResult},
+    auth::TokenId,
+    ring::map::IndexedMap,
+    shard::{consul, ranges::Extension},
+};
 use tokio::{
     sync::watch,
     time::{Instant, timeout_at},
@@ -33,7 +38,7 @@ use crate::{
                 Shards,
                 batch::WriteError,
                 session::{Frontier, Promise, Session},
-                txn::{self, Decision, Participants, Transaction, Transactions},
+                txn::{self, ExtendedDecision, ExtendedTransaction, Participants, Transactions},
             },
             watch::{Feeds, Watchable},
         },
@@ -122,15 +127,15 @@ impl Backend {
         self.session.as_deref()
     }
 
-    /// See [`txn::run`].
+    /// See [`txn::run_extended`].
     pub(crate) async fn transact(
         &self,
-        transaction: Transaction,
+        transaction: ExtendedTransaction,
         deadline: Instant,
-    ) -> Result<Decision, WriteError> {
-        let decision = txn::run(self.link.clone(), transaction, deadline).await?;
+    ) -> Result<ExtendedDecision, WriteError> {
+        let decision = txn::run_extended(self.link.clone(), transaction, deadline).await?;
         if let Some(session) = &self.session {
-            session.note(&decision.covered);
+            session.note(&decision.rows.covered);
         }
         Ok(decision)
     }
@@ -370,7 +375,28 @@ impl Shards for Link {
 
 impl Participants for Link {
     async fn step(&self, step: Step, deadline: Instant) -> Result<(Reply, Option<Covered>), Error> {
-        call!(self, propose_step(step) by deadline, or unknown, branch(Route))
+        txn::released_reply(self.extended_step(step, Extension::default(), deadline).await?)
+    }
+
+    async fn extended_step(
+        &self,
+        step: Step,
+        extension: Extension,
+        deadline: Instant,
+    ) -> Result<(AnyReply, Option<Covered>), Error> {
+        call!(self, propose_step(step, extension) by deadline, or unknown, branch(Route))
+    }
+
+    async fn added_query(
+        &self,
+        target: Target<'_>,
+        query: AddedQuery,
+        deadline: Instant,
+    ) -> Result<(AnyResult, Option<Covered>), Error> {
+        let (query, consistency) = (AnyQuery::Added(query), Consistency::Linearizable);
+        let (response, covered) =
+            call!(self, send_query(target, query, consistency) by deadline, or unavailable, branch(Route))?;
+        Ok((response.result, covered))
     }
 
     fn transactions(&self) -> &Transactions {

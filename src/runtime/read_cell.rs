@@ -9,7 +9,13 @@ use quoring_api::{
     names::NameItem,
     transaction::StepReply,
 };
-use quoring_core::shard::leases::{set_note, split_note};
+use quoring_core::{
+    additions::{AddedReply, AddedResult, AnyReply, AnyResult},
+    shard::{
+        leases::{set_note, split_note},
+        ranges::Found,
+    },
+};
 
 use super::json_size;
 
@@ -99,13 +105,45 @@ impl WithoutLeases for QueryResult {
 impl WithoutLeases for Reply {
     fn without_leases(mut self) -> Self {
         match &mut self {
-            Self::Done(results) | Self::Step(StepReply::Decided(results) | StepReply::Repeated(results)) => {
-                strip_results(results);
-            }
-            Self::Step(StepReply::Prepared(evaluated)) => strip_results(&mut evaluated.results),
+            Self::Done(results) => strip_results(results),
+            Self::Step(reply) => strip_step(reply),
             _ => {}
         }
         self
+    }
+}
+
+impl WithoutLeases for AnyReply {
+    fn without_leases(mut self) -> Self {
+        if let Self::Added(AddedReply::Step(reply, found)) = &mut self {
+            strip_step(reply);
+            strip_ranges(found);
+        }
+        if let Self::Released(reply) = self { Self::Released(reply.without_leases()) } else { self }
+    }
+}
+
+impl WithoutLeases for AnyResult {
+    fn without_leases(mut self) -> Self {
+        if let Self::Added(AddedResult::Snapshot(Some(read))) = &mut self {
+            strip_results(&mut read.0.evaluated.results);
+            strip_ranges(&mut read.1);
+        }
+        if let Self::Released(result) = self { Self::Released(result.without_leases()) } else { self }
+    }
+}
+
+fn strip_step(reply: &mut StepReply) {
+    match reply {
+        StepReply::Decided(results) | StepReply::Repeated(results) => strip_results(results),
+        StepReply::Prepared(evaluated) => strip_results(&mut evaluated.results),
+        _ => {}
+    }
+}
+
+fn strip_ranges(found: &mut Found) {
+    if let Found::Rows(ranges) = found {
+        ranges.iter_mut().flatten().for_each(|row| strip_columns(&mut row.columns));
     }
 }
 

@@ -90,10 +90,13 @@ pub async fn write(
         check_has_learnt(&group, ClusterVersion::CONSUL)?;
         reply = Some(propose(&group, command.clone(), deadline).await?);
     } else if is_added(&command)
+        && !is_step(&command)
         && let Ok(AnyProposal::<&str, &[u8]>::Added(AddedProposal::Subscribe { scope, owner, .. })) =
             postcard::from_bytes(&command)
     {
         reply = Some(Box::pin(subscribe(&group, scope, owner, deadline)).await?);
+    } else if is_added(&command) && is_step(&command) {
+        check_has_learnt(&group, ClusterVersion::OPTIONS)?;
     } else if !group.locks().has_rows() && !is_step(&command) {
         reply = Some(propose(&group, command.clone(), deadline).await?);
     }

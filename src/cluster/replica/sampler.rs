@@ -51,6 +51,9 @@ impl Sampler {
             Err(AddedProposal::Consul(write)) => {
                 Some(at(partitioner.position(&consul::row(&write.datacenter))))
             }
+            Err(AddedProposal::Step(step)) if !step.0.is_repeatable() => {
+                Some(step.1.span(&step.0, partitioner))
+            }
             Ok(Proposal::Command(command)) => Some(at(partitioner.position(command.writes.first()?.row))),
             Ok(Proposal::Step(step @ (Step::Prepare { .. } | Step::Commit { .. }))) => {
                 Some(step.span(|row| partitioner.position(row)))
@@ -63,6 +66,9 @@ impl Sampler {
     pub(super) fn note_query(&self, partitioner: AnyPartitioner, query: &AnyQuery) {
         if let Err(AddedQuery::Consul(read)) = query.released() {
             return self.note(|| Some(at(partitioner.position(&consul::row(&read.datacenter)))));
+        }
+        if let Err(AddedQuery::Snapshot(_, extension)) = query.released() {
+            return self.note(|| extension.arc.map(|arc| (arc.start, arc.last())));
         }
         self.note(|| match query.released().ok()? {
             Query::Cell { row, .. }

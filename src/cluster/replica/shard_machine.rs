@@ -10,7 +10,7 @@ use quoring_api::{
 };
 use quoring_core::{
     additions::{self, AddedProposal, AnyProposal},
-    shard::{self, AnyShard, Effect, machine::CommandRun, view::Visit},
+    shard::{self, AnyShard, Effect, machine::CommandRun, ranges::range_intents, view::Visit},
 };
 use raft_store::{Fatal, Machine, OwnedKeys, SnapshotSource, Txn, View, types::Replies};
 use tokio::sync::Notify;
@@ -63,7 +63,13 @@ impl Machine for ShardMachine {
         let (stamp, commands) = entry::decode(entry).map_err(fatal)?;
         let mut replies = Vec::with_capacity(if want_replies { commands.len() } else { 0 });
         let meta = shard::keys::meta(self.shard.group);
-        let mut cells = Cells { txn, meta: &meta, counters: &mut self.counters, noted: &mut self.noted };
+        let mut cells = Cells {
+            txn,
+            meta: &meta,
+            counters: &mut self.counters,
+            noted: &mut self.noted,
+            has_changed_ranges: false,
+        };
         // A refund needs the time of the last entry, so the time resumes only behind it. Otherwise a shard
         // with sessions, but without any TTL, would get nothing back.
         let is_refund = |command: &Bytes| {
@@ -118,6 +124,9 @@ impl Machine for ShardMachine {
             }
         }
         run.finish(&mut cells);
+        if cells.has_changed_ranges {
+            self.holds.locks.note_ranges(range_intents(&cells, self.shard.group).map_err(fatal)?);
+        }
         Ok(Replies(replies))
     }
 
@@ -128,6 +137,7 @@ impl Machine for ShardMachine {
         self.holds.set_frozen(shard::merge::frozen(&view, self.shard).map_err(fatal)?);
         let (locks, records) = shard::intent::open_transactions(&view, self.shard).map_err(fatal)?;
         self.holds.locks.reload(locks, records);
+        self.holds.locks.note_ranges(range_intents(&view, self.shard.group).map_err(fatal)?);
         self.holds.prelude.reload(&view, self.shard).map_err(fatal)?;
         self.holds.signals.raise(Noted::ALL);
         // A received state may cover a split that was not applied here.
@@ -187,6 +197,7 @@ struct Cells<'t, 'db> {
     /// The current value at `meta`, if it is known.
     counters: &'t mut Option<Bytes>,
     noted: &'t mut Noted,
+    has_changed_ranges: bool,
 }
 
 impl shard::view::View for Cells<'_, '_> {
@@ -208,11 +219,13 @@ impl shard::view::State for Cells<'_, '_> {
             *self.counters = Some(value.clone());
         }
         self.noted.key(&key, Some(&value));
+        self.has_changed_ranges |= shard::keys::is_of_range_intents(&key);
         self.txn.put(key, value);
     }
 
     fn delete(&mut self, key: Vec<u8>) {
         self.noted.key(&key, None);
+        self.has_changed_ranges |= shard::keys::is_of_range_intents(&key);
         if shard::keys::is_short_lived(&key) { self.txn.discard(key) } else { self.txn.delete(key) }
     }
 }

@@ -9,17 +9,21 @@ use quoring_api::{
     error::Error,
     format::ClusterVersion,
     ids::Epoch,
+    lease::LEASE_TABLE,
     transaction::Step,
 };
 use quoring_core::{
-    additions::{AnyProposal, AnyQuery},
-    shard::leases,
+    additions::{AddedProposal, AddedQuery, AnyProposal, AnyQuery},
+    shard::{
+        leases,
+        ranges::{Extension, table_of},
+    },
 };
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
     codec::encode,
-    locks::{Claim, ClaimKind},
+    locks::{Claim, ClaimKind, Wants},
     shard::ShardReplica,
 };
 use crate::{
@@ -36,6 +40,10 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a `Prepare` waits before its gateway has to send it again. The waiting steps of a dead gateway
 /// would otherwise lock a row one after the other, each until it is settled.
 const PREPARE_PATIENCE: Duration = Duration::from_millis(500);
+
+/// The pause of a step that the shard keeps answering with `Locked`, although the queue sees nothing in its
+/// way. That happens to a range while another transaction keeps one of its cells from expiring.
+const UNSEEN_LOCK_PAUSE: Duration = Duration::from_millis(20);
 
 /// The age that a `Prepare` claims if it waits beside others of its transaction. Such waits can form a cycle,
 /// so the leader settles the younger transactions in its way early.
@@ -64,7 +72,8 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
 ) -> Result<Bytes, Error> {
     let arrived = Instant::now();
     let any = postcard::from_bytes::<AnyProposal<&str, &[u8]>>(proposal).ok();
-    let (rows, kind, since, until) = match any.as_ref().map(AnyProposal::released) {
+    let (plain, mut is_divisible) = (Extension::default(), false);
+    let request = match any.as_ref().map(AnyProposal::released) {
         Some(Ok(Proposal::Command(command))) => {
             // The shard lets nearly every renewal pass a lock.
             if leases::is_renewal(&command.writes)
@@ -72,28 +81,26 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
             {
                 return Ok(reply);
             }
-            (rows_of(&command.writes), ClaimKind::Passes, arrived, deadline)
+            is_divisible =
+                command.writes.len() > 1 && group.cluster_version() >= ClusterVersion::REVISED_RULES;
+            Some(Request::passing(rows_of(&command.writes)))
         }
-        Some(Ok(Proposal::Step(Step::Commit { writes, .. }))) => {
-            (rows_of(writes), ClaimKind::Passes, arrived, deadline)
+        Some(Ok(Proposal::Step(step))) => Request::of_step(group, step, &plain),
+        Some(Err(AddedProposal::Step(step))) => Request::of_step(group, &step.0, &step.1),
+        Some(Err(added)) => {
+            Some(Request::passing(added.rows().into_iter().map(|row| (LEASE_TABLE, row)).collect()))
         }
-        Some(Ok(Proposal::Step(Step::Prepare { writes, age_ms, .. }))) => {
-            let since = arrived.checked_sub(Duration::from_millis(age_ms.unwrap_or(0).into()));
-            let until = age_ms.map_or(arrived, |_| deadline.min(arrived + PREPARE_PATIENCE));
-            (rows_of(writes), ClaimKind::Locks, since.unwrap_or(arrived), until)
-        }
-        Some(Err(added)) => (added.rows(), ClaimKind::Passes, arrived, deadline),
-        _ => return propose().await,
+        _ => None,
     };
-    let (urgent, is_divisible) = match any.as_ref().map(AnyProposal::released) {
-        Some(Ok(Proposal::Step(Step::Prepare { id, age_ms: Some(URGENT_AGE_MS), .. }))) => (Some(*id), false),
-        Some(Ok(Proposal::Command(_))) => {
-            (None, rows.len() > 1 && group.cluster_version() >= ClusterVersion::REVISED_RULES)
-        }
-        _ => (None, false),
+    let Some(Request { wants, kind, age_ms, is_urgent }) = request else { return propose().await };
+    let since = arrived.checked_sub(Duration::from_millis(age_ms.unwrap_or(0).into())).unwrap_or(arrived);
+    let until = match kind {
+        ClaimKind::Passes => deadline,
+        ClaimKind::Locks => age_ms.map_or(arrived, |_| deadline.min(arrived + PREPARE_PATIENCE)),
     };
-    let mut claim = Claim::new(group.locks(), rows, kind, since);
-    let mut wait = None;
+    let has_ranges = !wants.ranges.is_empty();
+    let mut claim = Claim::new(group.locks(), wants, kind, since);
+    let (mut wait, mut refusals) = (None, 0);
     loop {
         let soon = if wait.is_some() { until.min(Instant::now() + LEADER_CHECK_INTERVAL) } else { arrived };
         if claim.turn(soon).await? {
@@ -112,10 +119,15 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
             if !is_locked(&reply) {
                 return Ok(reply);
             }
+            refusals += 1;
+            // A claim that pauses has no place in the queue, so it pauses only now and then.
+            if has_ranges && refusals % 3 == 0 {
+                sleep(UNSEEN_LOCK_PAUSE).await;
+            }
         }
         check_serves(group, epoch)?;
-        if let Some(id) = urgent {
-            group.locks().hasten(claim.rows(), id);
+        if is_urgent {
+            claim.hasten();
         }
         if is_divisible && claim.is_stuck() {
             return Ok(encode(&Reply::Locked));
@@ -127,8 +139,55 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
     }
 }
 
-fn rows_of<'p>(writes: &[Write<&'p str, &[u8]>]) -> Vec<&'p str> {
-    writes.iter().map(|write| write.row).collect()
+/// What a proposal asks of the queue.
+struct Request<'p> {
+    wants: Wants<&'p str>,
+    kind: ClaimKind,
+    /// See [`Step::Prepare`].
+    age_ms: Option<u32>,
+    is_urgent: bool,
+}
+
+impl<'p> Request<'p> {
+    fn passing(rows: Vec<(&'p str, &'p str)>) -> Self {
+        Self {
+            wants: Wants { rows, ..Wants::default() },
+            kind: ClaimKind::Passes,
+            age_ms: None,
+            is_urgent: false,
+        }
+    }
+
+    /// Returns `None` for a step that no lock holds up.
+    fn of_step<B>(
+        group: &ShardReplica,
+        step: &'p Step<impl AsRef<str>, B>,
+        extension: &'p Extension,
+    ) -> Option<Self> {
+        let (id, writes, kind, age_ms) = match step {
+            Step::Prepare { id, writes, age_ms } => (id, writes, ClaimKind::Locks, *age_ms),
+            Step::Commit { id, writes, .. } if extension.found.is_accepted() => {
+                (id, writes, ClaimKind::Passes, None)
+            }
+            _ => return None,
+        };
+        let parts = extension.parts(group.any_shard().partitioner);
+        let ranges = parts.map(|(_, range, _)| (range.table.as_str(), range.read_names().clone())).collect();
+        let wants =
+            Wants { id: Some(*id), rows: rows_of(writes), ranges, is_exclusive: extension.is_exclusive };
+        Some(Self { wants, kind, age_ms, is_urgent: extension.is_urgent || age_ms == Some(URGENT_AGE_MS) })
+    }
+}
+
+/// Returns the table and the row of each operation. A write without operations still needs its row.
+fn rows_of<B>(writes: &[Write<impl AsRef<str>, B>]) -> Vec<(&str, &str)> {
+    let mut rows = Vec::with_capacity(writes.len());
+    for Write { row, ops } in writes {
+        let tables = ops.iter().map(table_of).chain(ops.is_empty().then_some(LEASE_TABLE));
+        rows.extend(tables.map(|table| (table, row.as_ref())));
+    }
+    rows.dedup();
+    rows
 }
 
 /// Waits for the intents that a linearizable query may not pass. Call it after the read barrier.
@@ -137,10 +196,13 @@ pub(super) async fn read(
     query: &AnyQuery,
     deadline: Instant,
 ) -> Result<(), Error> {
-    let releases = match query.released() {
+    let mut releases = match query.released() {
         Ok(query) => group.locks().before(query),
         Err(added) => group.locks().before_rows(added.rows()),
     };
+    if let Err(AddedQuery::Snapshot(_, extension)) = query.released() {
+        releases.extend(extension.ranges.iter().flat_map(|range| group.locks().before_range(range)));
+    }
     let _wait = (!releases.is_empty()).then(Wait::begin);
     for mut release in releases {
         while timeout_at(deadline.min(Instant::now() + LEADER_CHECK_INTERVAL), release.changed())

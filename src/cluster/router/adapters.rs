@@ -8,19 +8,47 @@ use quoring_api::{
     ids::{GroupId, KeyRange},
     transaction::Step,
 };
+use quoring_core::{
+    additions::{AddedQuery, AnyQuery, AnyReply, AnyResult},
+    shard::ranges::Extension,
+};
 use tokio::time::Instant;
 
 use super::{
-    across::txn::{Participants, Transactions},
+    across::txn::{Participants, Transactions, released_reply},
+    requests::Target,
     state::Router,
     watch::{Feeds, Watchable},
 };
-use crate::{cluster::rpc::shard::Covered, runtime::read_cell::WithoutLeases as _};
+use crate::{
+    cluster::rpc::shard::{Consistency, Covered},
+    runtime::read_cell::WithoutLeases as _,
+};
 
 impl Participants for Router {
     async fn step(&self, step: Step, deadline: Instant) -> Result<(Reply, Option<Covered>), Error> {
-        let (reply, covered) = self.propose_step(step, deadline).await?;
+        released_reply(self.extended_step(step, Extension::default(), deadline).await?)
+    }
+
+    async fn extended_step(
+        &self,
+        step: Step,
+        extension: Extension,
+        deadline: Instant,
+    ) -> Result<(AnyReply, Option<Covered>), Error> {
+        let (reply, covered) = self.propose_step(step, extension, deadline).await?;
         Ok((reply.without_leases(), covered))
+    }
+
+    async fn added_query(
+        &self,
+        target: Target<'_>,
+        query: AddedQuery,
+        deadline: Instant,
+    ) -> Result<(AnyResult, Option<Covered>), Error> {
+        let (response, covered) =
+            self.send_query(target, AnyQuery::Added(query), Consistency::Linearizable, deadline).await?;
+        Ok((response.result.without_leases(), covered))
     }
 
     fn transactions(&self) -> &Transactions {

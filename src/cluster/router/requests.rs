@@ -8,15 +8,16 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use quoring_api::{
     changes::Scope,
-    command::{Command, Import, Proposal, Query, Reply, WriteResult},
+    command::{Command, Import, Proposal, Query, Reply, Version, WriteResult},
     error::{Attempts, Error, Outcome},
     format::{self, ClusterVersion},
     ids::{Epoch, GroupId, KeyRange, NodeId},
     transaction::Step,
 };
 use quoring_core::{
-    additions::{AddedProposal, AnyProposal, AnyQuery, AnyResult, Extended},
+    additions::{self, AddedProposal, AnyProposal, AnyQuery, AnyReply, AnyResult, Extended},
     auth::TokenId,
+    shard::ranges::Extension,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -28,7 +29,8 @@ use crate::{
     cluster::{
         replica::{ShardReplica, gate, local},
         rpc::shard::{
-            Consistency, Covered, QueryResponse, ShardQuery, decode_write_reply, encode_command, encode_write,
+            Consistency, Covered, QueryResponse, ShardQuery, decode_any_reply, decode_write_reply,
+            encode_command, encode_write,
         },
     },
     runtime::trace::{self, Phase},
@@ -97,9 +99,16 @@ impl ShardReply {
     }
 
     fn into_reply(self) -> Result<(Reply, Option<Covered>), Error> {
+        self.decode(decode_write_reply)
+    }
+
+    fn decode<R>(
+        self,
+        decode: impl Fn(&[u8]) -> Result<(R, Option<Version>), Error>,
+    ) -> Result<(R, Option<Covered>), Error> {
         match self {
             ShardReply::Command(reply, key_range) => {
-                let (reply, version) = decode_write_reply(&reply)?;
+                let (reply, version) = decode(&reply)?;
                 Ok((reply, version.map(|version| Covered { key_range, version, is_settled: true })))
             }
             ShardReply::Query(..) => Err(Error::Unknown("unexpected reply from the shard".into())),
@@ -133,15 +142,16 @@ impl Router {
     pub(crate) async fn propose_step(
         &self,
         step: Step,
+        extension: Extension,
         deadline: Instant,
-    ) -> Result<(Reply, Option<Covered>), Error> {
+    ) -> Result<(AnyReply, Option<Covered>), Error> {
         let partitioner = self.require_map()?.partitioner();
-        let (first, last) = step.span(|row| partitioner.position(row));
+        let (first, last) = extension.span(&step, partitioner);
         let is_repeatable = step.is_repeatable();
-        let body = format::encode_plain(&Proposal::Step(step), &[]).into();
+        let body = format::encode_plain(&additions::step_proposal(step, extension), &[]).into();
         let request =
             if is_repeatable { ShardRequest::Ending(body) } else { ShardRequest::Write(body, false) };
-        self.attempt(ShardRef::Span(first, last), &request, deadline).await?.into_reply()
+        self.attempt(ShardRef::Span(first, last), &request, deadline).await?.decode(decode_any_reply)
     }
 
     /// Begins or renews a subscription in the shard with this number and key range. Returns false if the

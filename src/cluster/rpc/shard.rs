@@ -12,7 +12,7 @@ use quoring_api::{
     error::Error,
     ids::{Epoch, GroupId, KeyRange, NodeId, Position},
 };
-use quoring_core::additions::{AnyQuery, AnyResult};
+use quoring_core::additions::{AnyQuery, AnyReply, AnyResult};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -403,6 +403,12 @@ pub fn take_phases(reply: &mut Bytes) -> Result<Vec<(Phase, Duration)>, Error> {
 /// Decodes a shard machine's reply to a proposal, and the shard's version counter after the proposal. An
 /// older binary does not send the counter.
 pub(crate) fn decode_write_reply(bytes: &[u8]) -> Result<(Reply, Option<Version>), Error> {
+    let (reply, version) = decode_any_reply(bytes)?;
+    Ok((reply.into_released().map_err(|_| unreadable())?, version))
+}
+
+/// Works as [`decode_write_reply`], for a reply that may be an added one.
+pub(crate) fn decode_any_reply(bytes: &[u8]) -> Result<(AnyReply, Option<Version>), Error> {
     let (reply, rest) = postcard::take_from_bytes(bytes).map_err(|_| unreadable())?;
     Ok((reply, postcard::from_bytes(rest).ok()))
 }
@@ -434,7 +440,8 @@ pub(crate) fn is_consul(proposal: &[u8]) -> bool {
 /// Returns whether an encoded proposal is the step of a transaction.
 pub(crate) fn is_step(proposal: &[u8]) -> bool {
     const STEP_VARIANT: u8 = 9;
-    proposal.first() == Some(&STEP_VARIANT)
+    const ADDED_STEP_VARIANT: u8 = 6;
+    matches!(proposal, [STEP_VARIANT, ..] | [ADDED_VARIANT, ADDED_STEP_VARIANT, ..])
 }
 
 /// Returns whether a shard machine's reply says that the command belongs to another shard.

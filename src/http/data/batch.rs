@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use quoring_api::{
     command::{Cell, Command, Condition, IdempotencyKey, Reply, Timestamp, Write, WriteResult},
@@ -22,10 +23,16 @@ use super::{
     results::ResultMemory,
 };
 use crate::{
-    cluster::router::across::batch::{self, WriteError},
+    cluster::router::across::{
+        batch::{self, WriteError},
+        txn::KeyClaim,
+    },
     http::{
         error::{Kind, Problem},
-        input::idempotency::{Fingerprint, idempotency_key},
+        input::{
+            idempotency::{Fingerprint, idempotency_key},
+            prefer,
+        },
         limits::{CLAIM_TIMEOUT_DIVISOR, MAX_BATCH_REPLY_BYTES},
         routing::{
             explain::{self, Needed},
@@ -55,7 +62,10 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let mut budget =
         ReplyBudget { bytes_left: MAX_BATCH_REPLY_BYTES, memory: ResultMemory::new(&call, ops.len())? };
     let folder = claim_folder(&call, ops.iter().map(|op| &*op.cell.row));
-    let idempotency_key = claim_key(&mut call, "batch", Some(folder)).await?;
+    let (idempotency_key, claim) = key_and_claim(&mut call, "batch", Some(folder))?;
+    if let Some(claim) = claim {
+        claim.await?;
+    }
 
     let (logged, reads) = split_by_row(&ops, idempotency_key.is_some());
     budget.expect(&call, &ops, &logged).await?;
@@ -95,13 +105,14 @@ pub(super) fn claim_folder<'r>(call: &Call, rows: impl Iterator<Item = &'r str> 
     call.backend().map().map_or("", |map| batch::common_folder(&map, rows))
 }
 
-/// Claims the `Idempotency-Key` of a request to this route for its body, which is dropped. Without a folder,
-/// the request needs no claim. Returns the key for the request's rows.
-pub(super) async fn claim_key(
+/// Returns the key for the rows of a request to this route, and the claim of its `Idempotency-Key` for its
+/// body, which is dropped. The claim only detects that another request has had the key. A key that the client
+/// has drawn at random therefore needs no claim, and neither does a request without a folder.
+pub(super) fn key_and_claim(
     call: &mut Call,
     route: &str,
     folder: Option<&str>,
-) -> Result<Option<IdempotencyKey>, Problem> {
+) -> Result<(Option<IdempotencyKey>, Option<KeyClaim>), Problem> {
     let body = std::mem::take(&mut call.body);
     let token = |purpose: &str| {
         idempotency_key(
@@ -115,12 +126,18 @@ pub(super) async fn claim_key(
     // The record of a key is a write, and may push out those of other callers.
     let may_write = call.caller.may(|rights| rights.allows(DataRight::Write, None, None));
     let idempotency_key = token("rows")?.filter(|_| may_write);
-    if let Some((anchor, folder)) = token("anchor")?.filter(|_| may_write).zip(folder) {
-        let deadline = call.deadline.min(Instant::now() + call.timeout / CLAIM_TIMEOUT_DIVISOR);
+    let is_random = prefer::has(&call.parts.headers, "random-key", "");
+    let Some(folder) = folder.filter(|_| may_write && !is_random) else { return Ok((idempotency_key, None)) };
+    let claim = token("anchor")?.map(|anchor| {
         // The session has no interest in the row of the claim.
-        batch::claim_key_in(&call.gateway.backend, folder, anchor, deadline).await?;
-    }
-    Ok(idempotency_key)
+        let (backend, folder) = (call.gateway.backend.clone(), folder.to_owned());
+        let (deadline, patience) = (call.deadline, call.timeout / CLAIM_TIMEOUT_DIVISOR);
+        let claim = async move {
+            batch::claim_key_in(&backend, &folder, anchor, deadline.min(Instant::now() + patience)).await
+        };
+        claim.boxed().shared()
+    });
+    Ok((idempotency_key, claim))
 }
 
 /// The limit on the values in the reply.

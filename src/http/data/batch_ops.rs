@@ -6,11 +6,11 @@ use quoring_api::{
     command::{Action, Condition, MAX_BATCH_OPS, RowOp, Timestamp, Value, Version},
     update::Change,
 };
-use quoring_core::auth::DataRight;
+use quoring_core::{auth::DataRight, shard::ranges::Range};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use super::cell_json;
+use super::{cell_json, txn_ranges::RangeJson};
 use crate::http::{
     audit::record::Subject,
     error::{Kind, Problem},
@@ -27,7 +27,7 @@ use crate::http::{
     },
 };
 
-/// In the place of a lease's id, this stands for the lease that a cell has.
+/// In the place of a lease's id or of a TTL, this stands for the one that a cell has.
 pub(super) const KEEP: &str = "keep";
 
 /// An operation of a batch or a transaction.
@@ -40,6 +40,15 @@ pub(crate) struct Op {
     pub(crate) expires_at: Option<Timestamp>,
     /// Of a put or an update in a transaction: the id of the lease that gets the cell, or [`KEEP`].
     pub(crate) lease: Option<String>,
+    /// Of a put in a transaction: whether the cell keeps its expiry.
+    pub(crate) keeps_ttl: bool,
+}
+
+/// An operation of a transaction.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum TxnOp {
+    Cell(Op),
+    List(Range),
 }
 
 /// The kind of an operation.
@@ -145,6 +154,9 @@ pub(crate) fn parse(text: &[u8], max_value_bytes: u64) -> Result<Vec<Op>, Proble
         if op.lease.is_some() {
             return Err(Problem::invalid("a write with a 'lease' needs POST /txn").about(name(index)));
         }
+        if op.keeps_ttl {
+            return Err(Problem::invalid("a put that keeps its 'ttl' needs POST /txn").about(name(index)));
+        }
     }
     Ok(ops)
 }
@@ -194,6 +206,20 @@ pub(super) struct OpJson {
     /// The text as it was sent, with its order and its digits. `null` is a patch, too.
     #[serde(default, deserialize_with = "json::non_null")]
     patch: Option<Box<RawValue>>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    prefix: Option<String>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    from: Option<String>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    to: Option<String>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    order: Option<String>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    reverse: Option<bool>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    values: Option<bool>,
+    #[serde(default, deserialize_with = "json::integer")]
+    limit: Option<u64>,
 }
 
 #[derive(Deserialize, PartialEq)]
@@ -206,12 +232,44 @@ enum Verb {
     Add,
     Append,
     Merge,
+    List,
 }
 
 impl TryFrom<OpJson> for Op {
     type Error = String;
 
     fn try_from(parsed: OpJson) -> Result<Self, String> {
+        match parsed.try_into()? {
+            TxnOp::Cell(op) => Ok(op),
+            TxnOp::List(_) => Err("a list needs POST /txn".into()),
+        }
+    }
+}
+
+impl TryFrom<OpJson> for TxnOp {
+    type Error = String;
+
+    fn try_from(parsed: OpJson) -> Result<Self, String> {
+        let OpJson { prefix, from, to, order, reverse, values, limit, .. } = parsed;
+        let range = RangeJson { prefix, from, to, order, reverse, values, limit };
+        if parsed.op.0 == Verb::List {
+            let OpJson { key, row, column, value, base64, content_type, ttl, expires_at, lease, .. } = parsed;
+            if [key, row, column, value, base64, content_type, ttl, expires_at, lease]
+                .iter()
+                .any(Option::is_some)
+                || parsed.by.or(parsed.min).or(parsed.max).is_some()
+                || parsed.if_version.is_some()
+                || parsed.patch.is_some()
+            {
+                return Err("a list takes only 'table', 'prefix', 'from', 'to', 'order', 'reverse', 'limit' and 'values'".into());
+            }
+            return range.into_list(parsed.table).map(TxnOp::List);
+        }
+        if range != RangeJson::default() {
+            return Err(
+                "only a list can have 'prefix', 'from', 'to', 'order', 'reverse', 'limit' or 'values'".into(),
+            );
+        }
         let cell = cell_name(parsed.key, [parsed.table, parsed.row, parsed.column])?;
         let (verb, content_type) = (parsed.op.0, parsed.content_type);
         let has_value = parsed.value.is_some() || parsed.base64.is_some() || content_type.is_some();
@@ -225,7 +283,12 @@ impl TryFrom<OpJson> for Op {
             return Err("only a merge can have a 'patch'".into());
         }
         content_type.as_deref().map(cell_json::check_content_type).transpose()?;
-        let ttl = parsed.ttl.as_deref();
+        let keeps_ttl = parsed.ttl.as_deref() == Some(KEEP);
+        let names_lease = parsed.lease.as_deref().is_some_and(|lease| lease != KEEP);
+        if keeps_ttl && (verb != Verb::Put || parsed.expires_at.is_some() || names_lease) {
+            return Err("only a put without 'expires_at' and without a new 'lease' can keep its 'ttl'".into());
+        }
+        let ttl = parsed.ttl.as_deref().filter(|_| !keeps_ttl);
         let ttl_ms = || ttl.map(parse_ttl_ms).transpose().map_err(sentence);
         let update = |change, content_type| {
             ttl_ms().map(|ttl_ms| OpKind::Update(Operand { change, content_type, ttl_ms }))
@@ -242,7 +305,7 @@ impl TryFrom<OpJson> for Op {
             Verb::Get | Verb::Delete if ttl.is_some() => {
                 return Err("only a put, an update or a touch can have a 'ttl'".into());
             }
-            Verb::Get => OpKind::Get,
+            Verb::Get | Verb::List => OpKind::Get,
             Verb::Delete => OpKind::Delete,
             Verb::Add => {
                 let by = parsed.by.ok_or("an add needs 'by', an integer")?;
@@ -269,7 +332,7 @@ impl TryFrom<OpJson> for Op {
                 );
             }
         }
-        Ok(Op { cell, kind, condition, expires_at, lease: parsed.lease })
+        Ok(TxnOp::Cell(Op { cell, kind, condition, expires_at, lease: parsed.lease, keeps_ttl }))
     }
 }
 
@@ -320,8 +383,16 @@ mod tests {
             condition: Condition::Always,
             expires_at: None,
             lease: None,
+            keeps_ttl: false,
         };
-        let op = |cell, kind, condition| Op { cell, kind, condition, expires_at: None, lease: None };
+        let op = |cell, kind, condition| Op {
+            cell,
+            kind,
+            condition,
+            expires_at: None,
+            lease: None,
+            keeps_ttl: false,
+        };
         let put = |bytes: &'static [u8], ttl_ms| {
             OpKind::Put(Value { bytes: bytes.into(), content_type: None, ttl_ms })
         };

@@ -248,7 +248,8 @@ pub(super) async fn write_leased(
     }
     plan.attach(lease, [&table, &row, &column], item, true);
     let idempotency_key = leases::claim(call, &row, idempotency_key).await?.0;
-    let written = call.transact(Transaction { writes: plan.take_writes(), idempotency_key }).await?.results;
+    let written =
+        call.transact(Transaction { writes: plan.take_writes(), idempotency_key }.into()).await?.rows.results;
     match plan.judge(written)? {
         Ok(mut results) => {
             let (_, version, result) = results.pop().ok_or(WriteError::UnexpectedReply)?;

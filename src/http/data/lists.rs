@@ -28,14 +28,15 @@ use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 use super::{
     cell_json::{CellJson, RowJson},
     leased,
-    metered::Metered,
     order::ByName,
 };
 use crate::{
     cluster::router::{
         Consistency,
         across::{
-            Shards as _, names,
+            Shards as _,
+            metered::Metered,
+            names,
             scan::{self, RowPage, Selection},
             visible,
         },
@@ -144,14 +145,14 @@ impl Serialize for PageJson<'_> {
 }
 
 /// An item of a list.
-enum ListItem {
+pub(super) enum ListItem {
     Row { row: ListedRow, values: bool },
     Key { row: ListedRow, values: bool },
     Prefix(String),
     Table(String),
 }
 
-struct ListedRow {
+pub(super) struct ListedRow {
     row: String,
     columns: Vec<(String, ReadCell)>,
     /// See [`ScannedRow::too_large`].
@@ -159,7 +160,7 @@ struct ListedRow {
 }
 
 impl ListItem {
-    fn columns(&mut self) -> &mut [(String, ReadCell)] {
+    pub(super) fn columns(&mut self) -> &mut [(String, ReadCell)] {
         match self {
             Self::Row { row, .. } | Self::Key { row, .. } => &mut row.columns,
             Self::Prefix(_) | Self::Table(_) => &mut [],
@@ -167,9 +168,13 @@ impl ListItem {
     }
 
     fn of(row: ScannedRow, Selection { column, values, .. }: &Selection) -> Self {
+        Self::new(row, column.is_some(), *values)
+    }
+
+    pub(super) fn new(row: ScannedRow, is_key: bool, values: bool) -> Self {
         let ScannedRow { row, columns, too_large, .. } = row;
         let row = ListedRow { row, columns: ReadCell::decode_columns(columns), too_large };
-        if column.is_some() { Self::Key { row, values: *values } } else { Self::Row { row, values: *values } }
+        if is_key { Self::Key { row, values } } else { Self::Row { row, values } }
     }
 }
 
@@ -241,7 +246,7 @@ impl List {
 
     async fn page(
         &self,
-        backend: &Metered<'_>,
+        backend: &Metered<'_, Backend>,
         caller: &Caller,
         after: Option<Cursor>,
         limit: u32,
@@ -303,7 +308,7 @@ impl List {
 
 /// Returns a page in ring order of the rows that the caller may see.
 async fn ring_page(
-    backend: &Metered<'_>,
+    backend: &Metered<'_, Backend>,
     caller: &Caller,
     selection: &Selection,
     after: Option<Cursor>,
@@ -504,7 +509,7 @@ impl ListStream {
         access::check_data(&self.caller, DataRight::List, self.list.table(), None)?;
         let page = self
             .list
-            .page(&Metered::new(&self.backend, memory), &self.caller, after, limit, deadline)
+            .page(&Metered::new(&self.backend, &mut *memory), &self.caller, after, limit, deadline)
             .await?;
         let mut text = Text::of_read(memory);
         page.lines.iter().try_for_each(|line| text.push_line(line))?;

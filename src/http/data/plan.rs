@@ -60,6 +60,11 @@ impl Plan {
         roles.push(role);
     }
 
+    /// Returns the index that the next operation of a row gets in its write.
+    pub(super) fn next_index(&self, row: &str) -> u32 {
+        self.0.get(row).map_or(0, |(ops, _)| ops.len() as u32)
+    }
+
     /// Makes a write need a lease. The lease gets the cell only if `is_last`: a later write takes a cell
     /// back, and within a transaction it would have the same version.
     pub(super) fn attach(&mut self, lease: &LeaseId, cell: [&str; 3], item: Item, is_last: bool) {
@@ -107,7 +112,7 @@ impl Plan {
 
     /// Returns the first condition that has failed, else the size, else the first update that was refused,
     /// else a quota. `None` if the results give no reason.
-    fn rejection(&self, written: &[WriteResult]) -> Option<Rejection> {
+    pub(super) fn rejection(&self, written: &[WriteResult]) -> Option<Rejection> {
         let results = || self.0.iter().zip(written);
         let failures = results().filter_map(|((_, (_, roles)), result)| match result {
             WriteResult::Failed { op, current } => Some((*roles.get(*op as usize)?, *current)),

@@ -109,14 +109,19 @@ impl ResultMemory {
         Ok(fitting)
     }
 
-    fn add(&mut self, bytes: usize) -> Result<(), Error> {
+    /// Reserves this many further bytes.
+    pub(super) fn add(&mut self, bytes: usize) -> Result<(), Error> {
         self.memory.grow_to(self.bytes + bytes)?;
         self.bytes += bytes;
         Ok(())
     }
 
     /// Returns the response to these operations.
-    pub(super) fn respond(mut self, ops: &[Op], results: &impl Serialize) -> Result<Response, Problem> {
-        Text::new(&mut self.memory, ops.iter().all(|op| op.kind == OpKind::Get)).into_json(results)
+    pub(super) fn respond<'o>(
+        mut self,
+        ops: impl IntoIterator<Item = &'o Op>,
+        results: &impl Serialize,
+    ) -> Result<Response, Problem> {
+        Text::new(&mut self.memory, ops.into_iter().all(|op| op.kind == OpKind::Get)).into_json(results)
     }
 }

@@ -7,22 +7,30 @@ use std::sync::Arc;
 use quoring_api::{
     command::Timestamp, format::ClusterVersion, lease::LOCKS_TABLE, transaction::MAX_TXN_BYTES,
 };
-use quoring_core::{auth::DataRight, ring::map::IndexedMap};
+use quoring_core::{
+    auth::DataRight,
+    ring::map::IndexedMap,
+    shard::ranges::{Found, MAX_UNPREVIEWED_BYTES},
+};
 use serde::Serialize;
 
 use super::{
-    batch::{claim_folder, claim_key},
-    batch_ops::{Op, OpKind, subject},
+    batch::{claim_folder, key_and_claim},
+    batch_ops::{Op, OpKind, TxnOp, subject},
     cells::over_quota,
     leased, leases,
     outcome::Outcome,
     plan::{Plan, Rejection, Role},
     results::ResultMemory,
     txn_body::{self, Test, Txn},
+    txn_ranges::{self, Listed},
 };
 use crate::{
     cluster::router::{
-        across::txn::Transaction,
+        across::{
+            batch::WriteError,
+            txn::{ExtendedDecision, ExtendedTransaction, Transaction},
+        },
         leases::{fence, is_alive, keep},
     },
     http::{
@@ -31,14 +39,22 @@ use crate::{
         routing::{
             access,
             request::{Call, CellName},
-            response::{self, Response},
+            response::Response,
         },
     },
 };
 
 #[derive(Serialize)]
 struct Applied {
-    results: Vec<Outcome>,
+    results: Vec<Done>,
+}
+
+/// The result of one operation.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Done {
+    Cell(Outcome),
+    List(Listed),
 }
 
 /// `POST /txn`.
@@ -46,41 +62,86 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let txn = txn_body::parse(&call.body, call.max_value_bytes)?;
     check_kept_leases(&txn)?;
     check_rights(&call, &txn)?;
-    call.require_version(if txn.ops.iter().any(Op::keeps_lease) {
+    let ranges: Vec<_> = txn.ranges().map(|(_, range)| range.clone()).collect();
+    let ops: Vec<&Op> = txn.ops().map(|(_, op)| op).collect();
+    call.require_version(if !ranges.is_empty() || ops.iter().any(|op| op.keeps_ttl) {
+        ClusterVersion::OPTIONS
+    } else if ops.iter().any(|op| op.keeps_lease()) {
         ClusterVersion::REVISED_RULES
     } else if txn.has_leases() {
         ClusterVersion::WATCHES
     } else {
         ClusterVersion::TRANSACTIONS
     })?;
-    let changes = || txn.ops.iter().filter(|op| op.kind != OpKind::Get);
+    let changes = || ops.iter().copied().filter(|op| op.kind != OpKind::Get);
     if changes().next().is_some() {
         call.audit.set_subjects(changes().map(Op::subject));
         call.audit.announce(call.deadline).await?;
     }
-    let mut memory = ResultMemory::new(&call, txn.ops.len())?;
-    memory.add_stored(&call, txn.ops.iter().collect(), MAX_TXN_BYTES).await?;
-    let folder = folder_of_claim(&call, &txn);
-    let idempotency_key = claim_key(&mut call, "txn", folder).await?;
-    if txn.checks.is_empty() && txn.ops.is_empty() {
-        return response::json(&Applied { results: Vec::new() });
+    let mut memory = ResultMemory::new(&call, txn.then.len())?;
+    memory.add_stored(&call, ops.clone(), MAX_TXN_BYTES).await?;
+    // Larger lists get their memory in a preview. A transaction that only reads can be refused afterwards.
+    if ops.len() < txn.then.len() && changes().next().is_some() {
+        memory.add(MAX_UNPREVIEWED_BYTES)?;
     }
-    let now = match txn.ops.iter().find(|op| op.expires_at.is_some()) {
+    let folder = folder_of_claim(&call, &txn);
+    let (idempotency_key, claim) = key_and_claim(&mut call, "txn", folder)?;
+    let now = match ops.iter().find(|op| op.expires_at.is_some()) {
         Some(op) => Box::pin(call.time_of_write(&op.cell.row)).await,
         None => Timestamp(0),
     };
-    let mut plan = plan(&call, &txn, now);
-    let written = call.transact(Transaction { writes: plan.take_writes(), idempotency_key }).await?.results;
-    let results = plan.judge(written)?.map_err(|rejection| problem(&txn, rejection))?;
-    let outcomes = results
-        .into_iter()
-        .map(|(index, version, result)| Outcome::of(&txn.ops[index].kind, version, result));
-    let mut results = outcomes.collect::<Result<Vec<_>, _>>()?;
-    let cells = results.iter_mut().filter_map(Outcome::cell).collect();
+    let (mut plan, kept_ttls) = plan(&call, &txn, now);
+    let rows = Transaction { writes: plan.take_writes(), idempotency_key };
+    let budget = Some(call.gateway.response_memory.clone());
+    let mut decision =
+        call.transact(ExtendedTransaction { rows, ranges, kept_ttls, claim, memory: budget }).await?;
+    let memory_of_lists = decision.memory.take();
+    let mut results = results(&txn, &plan, decision)?;
+    let (mut cells, mut statuses) = (Vec::new(), Vec::new());
+    for (op, result) in txn.then.iter().zip(&mut results) {
+        match result {
+            Done::Cell(outcome) => match op {
+                TxnOp::Cell(Op { kind: OpKind::Get, .. }) => cells.extend(outcome.cell()),
+                _ => statuses.push(outcome.status()),
+            },
+            Done::List(list) => cells.extend(list.cells()),
+        }
+    }
     leased::reveal(call.backend(), &call.caller, cells, leased::consistency_for_results(&call)).await;
-    let changed = txn.ops.iter().zip(&results).filter(|(op, _)| op.kind != OpKind::Get);
-    call.audit.set_statuses(changed.map(|(_, outcome)| outcome.status()));
-    memory.respond(&txn.ops, &Applied { results })
+    call.audit.set_statuses(statuses);
+    // The text of the response takes that memory over.
+    drop(memory_of_lists);
+    memory.respond(ops, &Applied { results })
+}
+
+/// Returns the result of each operation, or the reason why the transaction was not applied.
+fn results(
+    txn: &Txn,
+    plan: &Plan,
+    ExtendedDecision { rows, found, .. }: ExtendedDecision,
+) -> Result<Vec<Done>, Problem> {
+    let lists = match found {
+        Found::Rows(lists) => lists,
+        Found::TooLarge => return Err(txn_ranges::too_large()),
+        Found::Failed(index) => {
+            let (item, _) = txn.ranges().nth(index as usize).ok_or(WriteError::UnexpectedReply)?;
+            let earlier = plan
+                .rejection(&rows.results)
+                .filter(|it| matches!(it, Rejection::Failed(role, _) if role.item() < item));
+            return Err(problem(txn, earlier.unwrap_or(Rejection::Failed(Role::Condition(item), None))));
+        }
+        _ => return Err(WriteError::UnexpectedReply.into()),
+    };
+    let mut cells = plan.judge(rows.results)?.map_err(|rejection| problem(txn, rejection))?.into_iter();
+    let mut lists = lists.into_iter().skip(txn.ranges().filter(|(_, range)| !range.is_list()).count());
+    let result_of = |op: &TxnOp| match op {
+        TxnOp::List(range) => Ok(Done::List(Listed::new(range, lists.next().unwrap_or_default()))),
+        TxnOp::Cell(op) => {
+            let (_, version, result) = cells.next().ok_or(WriteError::UnexpectedReply)?;
+            Ok(Done::Cell(Outcome::of(&op.kind, version, result)?))
+        }
+    };
+    txn.then.iter().map(result_of).collect()
 }
 
 /// Returns the folder in which a transaction claims its key. A folder within one shard needs no claim: that
@@ -88,9 +149,10 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
 fn folder_of_claim<'t>(call: &Call, txn: &'t Txn) -> Option<&'t str> {
     let checked = txn.checks.iter().filter_map(|test| match test {
         Test::Cell(check) => Some(&*check.cell.row),
-        Test::Lease(_) | Test::Lock { .. } => None,
+        Test::Range(_) | Test::Lease(_) | Test::Lock { .. } => None,
     });
-    let folder = claim_folder(call, checked.chain(txn.ops.iter().map(|op| &*op.cell.row)));
+    let listed = txn.ranges().map(|(_, range)| txn_ranges::folder(range));
+    let folder = claim_folder(call, checked.chain(txn.ops().map(|(_, op)| &*op.cell.row)).chain(listed));
     let is_in_one_shard =
         |map: Arc<IndexedMap>| map.arcs_in(map.partitioner().arc_of_prefix(folder)).nth(1).is_none();
     let needs_none =
@@ -99,18 +161,17 @@ fn folder_of_claim<'t>(call: &Call, txn: &'t Txn) -> Option<&'t str> {
 }
 
 /// Returns the last of the earlier operations that puts, updates or deletes the cell of an operation.
-fn earlier_write(txn: &Txn, index: usize) -> Option<&OpKind> {
-    let earlier = txn.ops[..index].iter().rev().filter(|op| op.cell == txn.ops[index].cell);
+fn earlier_write<'t>(txn: &'t Txn, (index, op): (usize, &Op)) -> Option<&'t OpKind> {
+    let earlier = txn.ops().rev().filter(|(at, other)| *at < index && other.cell == op.cell);
     earlier
-        .map(|op| &op.kind)
+        .map(|(_, other)| &other.kind)
         .find(|kind| matches!(kind, OpKind::Put(_) | OpKind::Update(_) | OpKind::Delete))
 }
 
 /// Refuses `"lease": "keep"` after a deletion of the cell, which would leave a permanent cell.
 fn check_kept_leases(txn: &Txn) -> Result<(), Problem> {
-    let is_lost =
-        |index: &usize| txn.ops[*index].keeps_lease() && earlier_write(txn, *index) == Some(&OpKind::Delete);
-    (0..txn.ops.len()).find(is_lost).map_or(Ok(()), |index| {
+    let is_lost = |op: &(usize, &Op)| op.1.keeps_lease() && earlier_write(txn, *op) == Some(&OpKind::Delete);
+    txn.ops().find(is_lost).map_or(Ok(()), |(index, _)| {
         let detail = "an earlier operation deletes the cell, so it has no lease to keep; name the lease";
         Err(Problem::invalid(detail).about(Item::new(Clause::Then, index)))
     })
@@ -121,7 +182,7 @@ fn check_rights(call: &Call, txn: &Txn) -> Result<(), Problem> {
         let (table, row) = match test {
             Test::Cell(check) => (&*check.cell.table, &check.cell.row),
             Test::Lock { name, .. } => (LOCKS_TABLE, name),
-            Test::Lease(_) => continue,
+            Test::Lease(_) | Test::Range(_) => continue,
         };
         let refused = || match test {
             Test::Cell(check) => subject("check", &check.cell),
@@ -136,44 +197,50 @@ fn check_rights(call: &Call, txn: &Txn) -> Result<(), Problem> {
             .inspect_err(|_| call.audit.set_subjects([refused()]))
             .map_err(|problem| problem.about(Item::new(Clause::If, index)))?;
     }
-    for (index, op) in txn.ops.iter().enumerate() {
+    for (index, op) in txn.ops() {
         op.check_rights(call).map_err(|problem| problem.about(Item::new(Clause::Then, index)))?;
     }
-    Ok(())
+    txn.ranges().try_for_each(|(item, range)| {
+        txn_ranges::check_rights(call, range).map_err(|problem| problem.about(item))
+    })
 }
 
-fn plan(call: &Call, txn: &Txn, now: Timestamp) -> Plan {
+/// Returns the writes, and the row and the index of each put that keeps a TTL.
+fn plan(call: &Call, txn: &Txn, now: Timestamp) -> (Plan, Vec<(String, u32)>) {
+    let mut kept_ttls = Vec::new();
     let (mut plan, lease_of) = (Plan::default(), |id: &str| call.lease(id));
     for (index, test) in txn.checks.iter().enumerate() {
         let role = Role::Condition(Item::new(Clause::If, index));
         match test {
             Test::Cell(check) => plan.add((check.cell.row.clone(), check.to_row_op()), role),
+            Test::Range(_) => {}
             Test::Lease(lease) => plan.add(is_alive(&lease_of(lease)), role),
             Test::Lock { name, lease, token } => {
                 fence(name, &lease_of(lease), *token).into_iter().for_each(|check| plan.add(check, role));
             }
         }
     }
-    for (index, op) in txn.ops.iter().enumerate() {
+    for (index, op) in txn.ops() {
         let (item, CellName { table, row, column }) = (Item::new(Clause::Then, index), &op.cell);
+        kept_ttls.extend(op.keeps_ttl.then(|| (row.clone(), plan.next_index(row))));
         plan.add((row.clone(), op.to_row_op(now, call.max_value_bytes)), Role::Operation(item));
-        let sets_lease = |other: &Op| other.cell == op.cell && other.sets_lease();
+        let sets_lease = |(_, other): (usize, &Op)| other.cell == op.cell && other.sets_lease();
         match &op.lease {
             Some(_) if op.keeps_lease() => {
                 // Both see the cell as it was before the transaction.
                 let [exists, own] = keep(table, column);
-                let exists = earlier_write(txn, index).is_none().then_some(exists);
-                let own = (!txn.ops.iter().any(sets_lease)).then_some(own);
+                let exists = earlier_write(txn, (index, op)).is_none().then_some(exists);
+                let own = (!txn.ops().any(sets_lease)).then_some(own);
                 exists.into_iter().chain(own).for_each(|op| plan.add((row.clone(), op), Role::Kept(item)));
             }
             Some(lease) => {
-                let is_last = !txn.ops[index + 1..].iter().any(sets_lease);
+                let is_last = !txn.ops().filter(|(at, _)| *at > index).any(sets_lease);
                 plan.attach(&lease_of(lease), [table, row, column], item, is_last);
             }
             None => {}
         }
     }
-    plan
+    (plan, kept_ttls)
 }
 
 /// Returns why a transaction was not applied.
@@ -188,6 +255,7 @@ fn problem(txn: &Txn, rejection: Rejection) -> Problem {
             let test = if let Role::Condition(item) = role { Some(&txn.checks[item.index()]) } else { None };
             let (detail, version) = match (test, version) {
                 (Some(Test::Lease(_)), _) => (leases::ended(Kind::Gone).detail, None),
+                (Some(Test::Range(range)), _) => (txn_ranges::failure(range).into(), None),
                 (Some(Test::Lock { .. }), _) => {
                     ("the lease does not hold the lock with this token".into(), None)
                 }

@@ -6,11 +6,13 @@ use quoring_api::{
     command::{Action, Condition, RowOp, Version},
     transaction::{MAX_TXN_BYTES, MAX_TXN_ITEMS},
 };
+use quoring_core::shard::ranges::{MAX_TXN_RANGES, Range};
 use serde::{Deserialize, Deserializer};
 
 use super::{
-    batch_ops::{self, Op, OpJson},
+    batch_ops::{self, Op, OpJson, TxnOp},
     cell_json,
+    txn_ranges::RangeJson,
 };
 use crate::http::{
     error::{Clause, Item, Kind, Problem},
@@ -25,14 +27,34 @@ use crate::http::{
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Txn {
     pub(crate) checks: Vec<Test>,
-    pub(crate) ops: Vec<Op>,
+    pub(crate) then: Vec<TxnOp>,
 }
 
 impl Txn {
+    /// Returns the operations on cells, each with its index in `then`.
+    pub(super) fn ops(&self) -> impl DoubleEndedIterator<Item = (usize, &Op)> + Clone {
+        self.then
+            .iter()
+            .enumerate()
+            .filter_map(|(index, op)| if let TxnOp::Cell(op) = op { Some((index, op)) } else { None })
+    }
+
+    /// Returns the conditions on ranges, and then the lists.
+    pub(super) fn ranges(&self) -> impl Iterator<Item = (Item, &Range)> + Clone {
+        let conditions = self.checks.iter().enumerate().filter_map(|(index, test)| match test {
+            Test::Range(condition) => Some((Item::new(Clause::If, index), &**condition)),
+            _ => None,
+        });
+        conditions.chain(self.then.iter().enumerate().filter_map(|(index, op)| match op {
+            TxnOp::List(list) => Some((Item::new(Clause::Then, index), list)),
+            TxnOp::Cell(_) => None,
+        }))
+    }
+
     /// Returns whether an item names a lease.
     pub(super) fn has_leases(&self) -> bool {
-        self.checks.iter().any(|test| !matches!(test, Test::Cell(_)))
-            || self.ops.iter().any(|op| op.lease.is_some())
+        self.checks.iter().any(|test| matches!(test, Test::Lease(_) | Test::Lock { .. }))
+            || self.ops().any(|(_, op)| op.lease.is_some())
     }
 }
 
@@ -40,6 +62,7 @@ impl Txn {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Test {
     Cell(Check),
+    Range(Box<Range>),
     /// The lease with this id has not ended.
     Lease(String),
     /// The lease still holds the lock that it was granted with this token.
@@ -75,14 +98,19 @@ pub(crate) fn parse(text: &[u8], max_value_bytes: u64) -> Result<Txn, Problem> {
             "a transaction needs conditions in 'if', operations in 'then', or both",
         ));
     }
-    let txn = Txn { checks: checks.unwrap_or_default(), ops: ops.unwrap_or_default() };
-    if txn.checks.len() + txn.ops.len() > MAX_TXN_ITEMS {
+    let txn = Txn { checks: checks.unwrap_or_default(), then: ops.unwrap_or_default() };
+    if txn.checks.len() + txn.then.len() > MAX_TXN_ITEMS {
         return Err(Problem::invalid(format!(
             "more than {MAX_TXN_ITEMS} conditions and operations together"
         )));
     }
+    if txn.ranges().count() > MAX_TXN_RANGES {
+        return Err(Problem::invalid(format!(
+            "more than {MAX_TXN_RANGES} lists and conditions on ranges together"
+        )));
+    }
     let mut written_bytes = 0;
-    for (index, op) in txn.ops.iter().enumerate() {
+    for (index, op) in txn.ops() {
         let item = Item::new(Clause::Then, index);
         op.check(max_value_bytes).map_err(|problem| problem.about(item))?;
         written_bytes += op.sent_bytes();
@@ -108,7 +136,7 @@ struct TxnJson {
     #[serde(default, rename = "if", deserialize_with = "checks")]
     checks: Option<Vec<Test>>,
     #[serde(default, rename = "then", deserialize_with = "ops")]
-    ops: Option<Vec<Op>>,
+    ops: Option<Vec<TxnOp>>,
 }
 
 fn checks<'de, D: Deserializer<'de>>(member: D) -> Result<Option<Vec<Test>>, D::Error> {
@@ -116,9 +144,9 @@ fn checks<'de, D: Deserializer<'de>>(member: D) -> Result<Option<Vec<Test>>, D::
     json::list::<D, CheckJson, Test>(member, "conditions", MAX_TXN_ITEMS, name).map(Some)
 }
 
-fn ops<'de, D: Deserializer<'de>>(member: D) -> Result<Option<Vec<Op>>, D::Error> {
+fn ops<'de, D: Deserializer<'de>>(member: D) -> Result<Option<Vec<TxnOp>>, D::Error> {
     let name = |index| Item::new(Clause::Then, index).to_string();
-    json::list::<D, OpJson, Op>(member, "operations", MAX_TXN_ITEMS, name).map(Some)
+    json::list::<D, OpJson, TxnOp>(member, "operations", MAX_TXN_ITEMS, name).map(Some)
 }
 
 /// A condition in its JSON form.
@@ -147,6 +175,22 @@ struct CheckJson {
     lock: Option<String>,
     #[serde(default, deserialize_with = "token")]
     token: Option<Version>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    digest: Option<String>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    prefix: Option<String>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    from: Option<String>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    to: Option<String>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    order: Option<String>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    reverse: Option<bool>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    values: Option<bool>,
+    #[serde(default, deserialize_with = "json::integer")]
+    limit: Option<u64>,
 }
 
 fn version<'de, D: Deserializer<'de>>(member: D) -> Result<Option<Version>, D::Error> {
@@ -159,6 +203,27 @@ fn token<'de, D: Deserializer<'de>>(member: D) -> Result<Option<Version>, D::Err
 }
 
 impl CheckJson {
+    /// Returns whether it has a member that only a range has, or a table without a cell.
+    fn is_about_range(&self) -> bool {
+        [&self.prefix, &self.from, &self.to, &self.order, &self.digest].iter().any(|member| member.is_some())
+            || self.reverse.or(self.values).is_some()
+            || self.limit.is_some()
+            || (self.table.is_some()
+                && [&self.key, &self.row, &self.column].iter().all(|name| name.is_none()))
+    }
+
+    fn into_range_test(self) -> Result<Test, String> {
+        let others = [self.key, self.row, self.column, self.value, self.base64, self.lease, self.lock];
+        if others.iter().any(Option::is_some) || self.version.or(self.token).is_some() {
+            return Err(
+                "a condition on a range has only its table, its bounds, and 'digest' or 'exists'".into()
+            );
+        }
+        let Self { prefix, from, to, order, reverse, values, limit, .. } = self;
+        let range = RangeJson { prefix, from, to, order, reverse, values, limit };
+        Ok(Test::Range(range.into_condition(self.table, self.digest, self.exists)?.into()))
+    }
+
     fn into_lease_test(self) -> Result<Test, String> {
         let names = [&self.key, &self.table, &self.row, &self.column, &self.value, &self.base64];
         if names.iter().any(|name| name.is_some()) || self.version.is_some() || self.exists.is_some() {
@@ -181,6 +246,9 @@ impl TryFrom<CheckJson> for Test {
     type Error = String;
 
     fn try_from(parsed: CheckJson) -> Result<Self, String> {
+        if parsed.is_about_range() {
+            return parsed.into_range_test();
+        }
         if parsed.lease.is_some() || parsed.lock.is_some() || parsed.token.is_some() {
             return parsed.into_lease_test();
         }

@@ -29,7 +29,7 @@ use crate::{
     cluster::router::across::{
         Shards as _,
         batch::WriteError,
-        txn::{Decision, Transaction},
+        txn::{ExtendedDecision, ExtendedTransaction},
     },
     http::{backend::Backend, error::Problem},
     runtime::trace::{self, Phase},
@@ -162,13 +162,13 @@ impl Account {
     pub(crate) async fn transact(
         &self,
         backend: &Backend,
-        mut transaction: Transaction,
+        mut transaction: ExtendedTransaction,
         deadline: Instant,
-    ) -> Result<Decision, WriteError> {
-        let grants = self.grant(backend, &mut transaction.writes, deadline).await;
+    ) -> Result<ExtendedDecision, WriteError> {
+        let grants = self.grant(backend, &mut transaction.rows.writes, deadline).await;
         let decision = backend.transact(transaction, deadline).await;
         let may_be_applied = match &decision {
-            Ok(decision) => decision.results.iter().all(is_applied),
+            Ok(decision) => decision.is_applied(),
             Err(WriteError::KeyReused) => false,
             Err(WriteError::UnexpectedReply) => true,
             Err(WriteError::Failed(error)) => error.outcome() == Outcome::Unknown,

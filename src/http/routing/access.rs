@@ -124,7 +124,7 @@ pub(crate) fn check_data(
     check(caller, |rights| rights.allows(right, table, row), describe)
 }
 
-fn check<D: Display>(
+pub(crate) fn check<D: Display>(
     caller: &Caller,
     test: impl FnOnce(&Rights) -> bool,
     describe: impl FnOnce() -> D,

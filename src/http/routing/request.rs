@@ -23,7 +23,7 @@ use crate::{
         across::{
             Shards as _,
             batch::WriteError,
-            txn::{Decision, Transaction},
+            txn::{ExtendedDecision, ExtendedTransaction},
         },
         leases::{LeaseId, run_with_room},
     },
@@ -123,7 +123,10 @@ impl Call {
     }
 
     /// Runs a transaction within the caller's quotas.
-    pub(crate) async fn transact(&self, transaction: Transaction) -> Result<Decision, WriteError> {
+    pub(crate) async fn transact(
+        &self,
+        transaction: ExtendedTransaction,
+    ) -> Result<ExtendedDecision, WriteError> {
         let run = |transaction| async move {
             match &self.account {
                 None => self.backend().transact(transaction, self.deadline).await,

@@ -100,10 +100,10 @@ async fn a_replica_with_an_intent_proves_nothing() {
     let op = RowOp { table: "kv".into(), action, condition: Condition::Always };
     let prepare = Step::Prepare { id, writes: vec![Write { row: "k".into(), ops: vec![op] }], age_ms: None };
     server.put("/kv/k", b"old").await.ok();
-    server.model.propose_step(prepare, Instant::now()).await.unwrap();
+    server.model.propose_step(prepare, Default::default(), Instant::now()).await.unwrap();
     server.model.lag();
     let resolve = Step::Resolve { id, rows: vec!["k".into()], is_committed: true };
-    server.model.propose_step(resolve, Instant::now()).await.unwrap();
+    server.model.propose_step(resolve, Default::default(), Instant::now()).await.unwrap();
     for (consistency, value) in [("stale", "old"), ("session", "new"), ("bounded&max_stale=1h", "new")] {
         let read =
             server.within(&mut "new".into(), &format!("GET /kv/k?consistency={consistency}"), "").await;

@@ -25,9 +25,9 @@ pub(super) async fn run(worker: Arc<Worker>) {
         for group in ShardReplica::all(&node.host).into_iter().filter(|group| group.is_leader()) {
             locked_rows += group.locks().locked_rows();
             for (id, rows) in group.locks().take_overdue(MAX_SETTLES_PER_ROUND) {
-                let router = node.router.clone();
+                let (router, arcs) = (node.router.clone(), group.locks().arcs_of(id));
                 worker.tasks.spawn("settle a transaction", async move {
-                    if let Err(error) = txn::settle(&router, id, rows).await {
+                    if let Err(error) = txn::settle_locked(&router, id, txn::Locked { rows, arcs }).await {
                         tracing::debug!(%error, "settle a transaction");
                     }
                 });

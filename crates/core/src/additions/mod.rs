@@ -22,10 +22,11 @@ mod released_commands;
 use bytes::Bytes;
 use quoring_api::{
     changes::Scope,
-    command::{EntryTime, Proposal, Query, QueryResult, Reply, Timestamp, Version},
+    command::{EntryTime, Proposal, Query, QueryResult, Reply, Timestamp, Version, Write},
     format::ClusterVersion,
     ids::KeyRange,
     lease::LEASE_TABLE,
+    transaction::{Snapshot, Step, StepReply},
 };
 use serde::{Deserialize, Serialize};
 
@@ -46,7 +47,9 @@ use crate::{
         leases::{self, Pause, Resume},
         machine::CommandRun,
         query::{Evaluation, Reading},
+        ranges::{Extension, Found},
         revision,
+        snapshot::{self, WithRanges},
         view::{Fatal, State, View},
     },
 };
@@ -84,6 +87,8 @@ pub enum AddedProposal {
     Resume(Resume),
     /// Does the same in the target of a merge, for the arc of each source and the time of its last entry.
     ResumeSources([(KeyRange, Timestamp); 2]),
+    /// Works as [`Proposal::Step`], with ranges or kept TTLs.
+    Step(Box<(Step, Extension)>),
 }
 
 /// The replies that [`Reply`] lacks. An added proposal still refuses by `Reply::Locked` or
@@ -92,6 +97,7 @@ pub enum AddedProposal {
 #[non_exhaustive]
 pub enum AddedReply {
     Consul(consul::Answer),
+    Step(StepReply, Found),
 }
 
 /// The reads that [`Query`] lacks.
@@ -100,6 +106,8 @@ pub enum AddedReply {
 pub enum AddedQuery {
     /// Reads a Consul datacenter.
     Consul(consul::Read),
+    /// Works as [`Query::Snapshot`], with ranges.
+    Snapshot(Vec<Write>, Box<Extension>),
 }
 
 /// The results that [`QueryResult`] lacks.
@@ -107,6 +115,7 @@ pub enum AddedQuery {
 #[non_exhaustive]
 pub enum AddedResult {
     Consul(consul::Answer),
+    Snapshot(Option<Box<(Snapshot, Found)>>),
 }
 
 /// The entries of the coordinators' log that [`Command`] lacks.
@@ -134,6 +143,7 @@ impl AddedProposal {
             Self::Revise | Self::Subscribe { .. } | Self::Pause(_) => ClusterVersion::REVISED_RULES,
             Self::Consul(write) => write.change.since(),
             Self::Resume(_) | Self::ResumeSources(_) => ClusterVersion::SERVED_TIME,
+            Self::Step(_) => ClusterVersion::OPTIONS,
         }
     }
 
@@ -146,6 +156,10 @@ impl AddedProposal {
             | Self::Consul(_)
             | Self::Resume(_)
             | Self::ResumeSources(_) => Vec::new(),
+            Self::Step(step) => match &step.0 {
+                Step::Prepare { writes, .. } | Step::Commit { writes, .. } => rows_of(writes),
+                Step::Resolve { .. } | Step::Settle(_) | Step::Forget(_) => Vec::new(),
+            },
         }
     }
 
@@ -159,6 +173,7 @@ impl AddedProposal {
             | Self::Resume(_)
             | Self::ResumeSources(_) => Ok(false),
             Self::Consul(write) => consul::grows(view, shard, write, now),
+            Self::Step(step) => shard::txn::grows(view, shard, &step.0),
         }
     }
 }
@@ -168,6 +183,7 @@ impl AddedQuery {
     pub fn since(&self) -> ClusterVersion {
         match self {
             Self::Consul(read) => read.question.since(),
+            Self::Snapshot(..) => ClusterVersion::OPTIONS,
         }
     }
 
@@ -175,8 +191,13 @@ impl AddedQuery {
     pub fn rows(&self) -> Vec<&str> {
         match self {
             Self::Consul(_) => Vec::new(),
+            Self::Snapshot(writes, _) => rows_of(writes),
         }
     }
+}
+
+fn rows_of(writes: &[Write]) -> Vec<&str> {
+    writes.iter().map(|write| write.row.as_str()).collect()
 }
 
 impl AddedCommand {
@@ -188,6 +209,14 @@ impl AddedCommand {
             Self::BeginScheduledBackup { .. } => ClusterVersion::OPTIONS,
         }
     }
+}
+
+/// Returns the proposal of a step. That is a released one, unless the step needs its extension.
+pub fn step_proposal(step: Step, extension: Extension) -> AnyProposal {
+    if extension == Extension::default() {
+        return Extended::Released(Proposal::Step(step));
+    }
+    Extended::Added(AddedProposal::Step(Box::new((step, extension))))
 }
 
 /// Applies the next proposal of a shard's entry, and returns its reply and its effects. Call
@@ -203,7 +232,7 @@ pub fn apply_proposal(
             let Applied { reply, effects } = shard::apply(run, state, proposal, stamp)?;
             Ok((Extended::Released(reply), effects))
         }
-        Extended::Added(proposal) => Ok((apply_added(run, state, proposal, stamp)?, Vec::new())),
+        Extended::Added(proposal) => apply_added(run, state, proposal, stamp),
     }
 }
 
@@ -212,8 +241,8 @@ fn apply_added(
     state: &mut impl State,
     proposal: AddedProposal,
     stamp: EntryTime,
-) -> Result<AnyReply, Fatal> {
-    if !matches!(proposal, AddedProposal::Consul(_)) {
+) -> Result<(AnyReply, Vec<Effect>), Fatal> {
+    if !matches!(proposal, AddedProposal::Consul(_) | AddedProposal::Step(_)) {
         run.finish(state);
     }
     let (shard, done) = (run.shard(), |()| Reply::Done(Vec::new()));
@@ -240,12 +269,20 @@ fn apply_added(
                     run.finish(state);
                     changes::end_table(state, shard, LEASE_TABLE)?;
                 }
-                return Ok(Extended::Added(AddedReply::Consul(answer)));
+                return Ok((Extended::Added(AddedReply::Consul(answer)), Vec::new()));
             }
             None => Reply::WrongShard,
         },
+        AddedProposal::Step(step) => {
+            let mut events = Vec::new();
+            let reply = match run.apply_extended_step(state, *step, stamp, &mut events)? {
+                (Reply::Step(reply), found) => Extended::Added(AddedReply::Step(reply, found)),
+                (refusal, _) => Extended::Released(refusal),
+            };
+            return Ok((reply, Vec::from_iter((!events.is_empty()).then_some(Effect::Transactions(events)))));
+        }
     };
-    Ok(Extended::Released(reply))
+    Ok((Extended::Released(reply), Vec::new()))
 }
 
 /// Applies a command as the coordinators' log has it. `Changed` lists the records to write again.
@@ -296,6 +333,14 @@ pub fn read(
                 AnyReading { result: Extended::Released(result), needs_time_commit, version, is_settled }
             }))
         }
+        Extended::Added(AddedQuery::Snapshot(writes, extension)) => {
+            let snapshot = snapshot::with_ranges(view, shard, writes, extension, now)?;
+            Ok(snapshot.map(|WithRanges { read, needs_time_commit, version }| {
+                let is_settled = read.is_some();
+                let result = Extended::Added(AddedResult::Snapshot(read.map(Box::new)));
+                AnyReading { result, needs_time_commit, version, is_settled }
+            }))
+        }
         Extended::Added(AddedQuery::Consul(read)) => {
             Ok(consul::answer(view, shard, read)?.map(|(answer, version)| {
                 let result = Extended::Added(AddedResult::Consul(answer));
@@ -329,6 +374,10 @@ mod tests {
             (AddedProposal::Consul(write), "03 | 01 'd' | 01 03 00 04 | 02 01 's'"),
             (AddedProposal::Resume(Resume::new(Pause::new(3, true, 4), 5)), "04 | 03 01 04 | 05"),
             (AddedProposal::ResumeSources([(KeyRange::FULL, Timestamp(7)); 2]), "05 | 00 00 07 | 00 00 07"),
+            (
+                AddedProposal::Step((Step::Forget(Vec::new()), Extension::default()).into()),
+                "06 | 04 00 | 00*9",
+            ),
         ]);
         check_variants(&[
             (AddedCommand::ForgetBackup("i".into()), "00 | 01 'i'"),

@@ -28,11 +28,14 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{
     AnyShard, keys,
     meta::Meta,
+    ranges::Found,
     slot,
     view::{Fatal, State, View},
 };
 
 const FORMAT: u8 = 1;
+/// The format of a record that ends with the outcome of ranges, which takes cluster version 12.
+const FOUND_FORMAT: u8 = 2;
 
 /// How long a record is kept, milliseconds (docs/reference/data-api.md: ten minutes).
 pub(super) const RECORD_TTL_MS: u64 = 10 * 60 * 1000;
@@ -50,12 +53,30 @@ pub(super) struct IdempotencyRecord {
     fingerprint: u128,
     /// The result of each row of the request, by the hash of the row's name.
     rows: Vec<(u64, WriteResult)>,
+    #[serde(skip)]
+    found: Found,
 }
 
 impl IdempotencyRecord {
-    /// Returns its results in the order in which they were saved.
-    pub(super) fn into_results(self) -> Vec<WriteResult> {
-        self.rows.into_iter().map(|(_, result)| result).collect()
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, Fatal> {
+        if bytes.first() != Some(&FOUND_FORMAT) {
+            return decode(bytes);
+        }
+        let (record, found) = format::decode::<FOUND_FORMAT, (Self, Found)>(bytes).map_err(unreadable)?;
+        Ok(Self { found, ..record })
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        if self.found == Found::default() {
+            encode::<FORMAT>(self)
+        } else {
+            encode::<FOUND_FORMAT>(&(self, &self.found))
+        }
+    }
+
+    /// Returns its results in the order in which they were saved, and the outcome of a transaction's ranges.
+    pub(super) fn into_results(self) -> (Vec<WriteResult>, Found) {
+        (self.rows.into_iter().map(|(_, result)| result).collect(), self.found)
     }
 
     /// Returns the shard's version counter after its request, unless no row was applied.
@@ -148,7 +169,7 @@ pub(super) fn find(
     let Some(bytes) = state.get(&keys::idempotency_record(shard.group, idempotency_key.key))? else {
         return Ok(None);
     };
-    let record: IdempotencyRecord = decode(&bytes)?;
+    let record = IdempotencyRecord::decode(&bytes)?;
     if let Some(number) = slot::number(idempotency_key) {
         let known = slot::as_sent(idempotency_key.key, record.fingerprint);
         return Ok(Some(if known == *idempotency_key {
@@ -182,13 +203,29 @@ pub(super) fn save<'r>(
     written: impl Iterator<Item = (&'r str, &'r WriteResult)>,
 ) -> Result<(), Fatal> {
     let rows = written.map(|(row, written)| (hash(row), written.clone())).collect();
-    store(state, shard, meta, idempotency_key, previous, rows)
+    store(state, shard, meta, idempotency_key, previous, rows, Found::default())
+}
+
+/// Records the outcome of a transaction. A restore places the record by the hashes of its rows, so all
+/// results stand under the row that has made this shard the home. Without one, a range has done that, and
+/// under `xxh3` a range reaches the end of the ring.
+pub(super) fn save_transaction(
+    state: &mut (impl State + ?Sized),
+    shard: AnyShard,
+    meta: &mut Meta,
+    idempotency_key: &IdempotencyKey,
+    home: Option<&str>,
+    (results, found): (Vec<WriteResult>, Found),
+) -> Result<(), Fatal> {
+    let place = home.map_or(u64::MAX, hash);
+    let rows = results.into_iter().map(|result| (place, result)).collect();
+    store(state, shard, meta, idempotency_key, None, rows, found)
 }
 
 /// Returns the idempotency key in an order entry, and the milliseconds until its record expires.
 pub(super) fn time_left(order_entry: &[u8], record: &[u8], meta: &Meta) -> Result<(u128, u64), Fatal> {
     let RecordOrder { idempotency_key, elapsed_ms, .. } = decode(order_entry)?;
-    let fingerprint = decode::<IdempotencyRecord>(record)?.fingerprint;
+    let fingerprint = IdempotencyRecord::decode(record)?.fingerprint;
     if slot::as_sent(idempotency_key, fingerprint).fingerprint != fingerprint {
         return Ok((idempotency_key, RECORD_TTL_MS));
     }
@@ -208,7 +245,7 @@ pub(super) fn import(
         // The slot has gone on in another shard, so its client has this answer already.
         Some(Previous::KeyReused) if slot::number(&idempotency_key).is_some() => Ok(()),
         Some(Previous::Record(previous)) if previous.rows == record.rows => Ok(()),
-        previous => store(state, shard, meta, &idempotency_key, previous, record.rows),
+        previous => store(state, shard, meta, &idempotency_key, previous, record.rows, record.found),
     }
 }
 
@@ -219,12 +256,13 @@ fn store(
     idempotency_key: &IdempotencyKey,
     previous: Option<Previous>,
     mut rows: Vec<(u64, WriteResult)>,
+    found: Found,
 ) -> Result<(), Fatal> {
     let newest = meta.next_record;
     match previous {
         Some(Previous::Superseded { sequence, bytes }) => {
             let fingerprint = slot::overwritten(idempotency_key);
-            let value = encode::<FORMAT>(&IdempotencyRecord { sequence, fingerprint, rows });
+            let value = IdempotencyRecord { sequence, fingerprint, rows, found }.encode();
             meta.records_bytes = meta.records_bytes.saturating_sub(bytes) + value.len() as u64;
             state.put(keys::idempotency_record(shard.group, idempotency_key.key), value.into());
         }
@@ -233,7 +271,7 @@ fn store(
                 let new: std::collections::BTreeSet<u64> = rows.iter().map(|(row, _)| *row).collect();
                 rows.extend(previous.rows.into_iter().filter(|(row, _)| !new.contains(row)));
             }
-            append(state, shard, meta, idempotency_key, rows);
+            append(state, shard, meta, idempotency_key, rows, found);
         }
     }
     while meta.next_record - meta.first_record > MAX_RECORDS
@@ -251,9 +289,10 @@ fn append(
     meta: &mut Meta,
     &IdempotencyKey { key, fingerprint }: &IdempotencyKey,
     rows: Vec<(u64, WriteResult)>,
+    found: Found,
 ) {
     let sequence = meta.next_record;
-    let value = encode::<FORMAT>(&IdempotencyRecord { sequence, fingerprint, rows });
+    let value = IdempotencyRecord { sequence, fingerprint, rows, found }.encode();
     let order_entry =
         RecordOrder { idempotency_key: key, elapsed_ms: meta.elapsed_ms, bytes: value.len() as u64 };
     meta.next_record += 1;
@@ -330,7 +369,7 @@ fn remove_oldest(state: &mut (impl State + ?Sized), shard: AnyShard, meta: &mut 
     // The same idempotency key may have been used again after its record expired.
     let mut size_bytes = order_entry.bytes;
     if let Some(bytes) = state.get(&key)?
-        && let record = decode::<IdempotencyRecord>(&bytes)?
+        && let record = IdempotencyRecord::decode(&bytes)?
         && record.sequence == meta.first_record
     {
         let sent = slot::as_sent(order_entry.idempotency_key, record.fingerprint);
@@ -338,7 +377,7 @@ fn remove_oldest(state: &mut (impl State + ?Sized), shard: AnyShard, meta: &mut 
             state.delete(key);
         } else {
             size_bytes = bytes.len() as u64;
-            append(state, shard, meta, &sent, record.rows);
+            append(state, shard, meta, &sent, record.rows, record.found);
         }
     }
     state.delete(keys::idempotency_order(shard.group, meta.first_record));
@@ -351,8 +390,12 @@ fn is_expired(order_entry: &RecordOrder, meta: &Meta) -> bool {
     order_entry.elapsed_ms.saturating_add(RECORD_TTL_MS) <= meta.elapsed_ms
 }
 
-pub(super) fn decode<'b, T: Deserialize<'b>>(bytes: &'b [u8]) -> Result<T, Fatal> {
-    format::decode::<FORMAT, _>(bytes).map_err(|e| Fatal(format!("read an idempotency record: {e}")))
+fn decode<'b, T: Deserialize<'b>>(bytes: &'b [u8]) -> Result<T, Fatal> {
+    format::decode::<FORMAT, _>(bytes).map_err(unreadable)
+}
+
+fn unreadable(error: format::FormatError) -> Fatal {
+    Fatal(format!("read an idempotency record: {error}"))
 }
 
 #[cfg(test)]
@@ -364,8 +407,12 @@ mod tests {
     fn idempotency_records_have_fixed_bytes() {
         let rows = vec![(hash("row"), WriteResult::TooLarge)];
         let text = "01 | ac02 | 03 | 01 | eda0a886a68fa587da01 02";
-        check(&encode::<FORMAT>(&IdempotencyRecord { sequence: 300, fingerprint: 3, rows }), text);
-        assert_eq!(decode::<IdempotencyRecord>(&parse(text)).unwrap().fingerprint, 3);
+        let record = IdempotencyRecord { sequence: 300, fingerprint: 3, rows, found: Found::default() };
+        check(&record.encode(), text);
+        assert_eq!(IdempotencyRecord::decode(&parse(text)).unwrap().fingerprint, 3);
+        let text = "02 | ac02 | 03 | 00 | 01 07";
+        check(&IdempotencyRecord { rows: Vec::new(), found: Found::Failed(7), ..record }.encode(), text);
+        assert_eq!(IdempotencyRecord::decode(&parse(text)).unwrap().found, Found::Failed(7));
         let text = "01 | ac02 | 03 | 04";
         check(&encode::<FORMAT>(&RecordOrder { idempotency_key: 300, elapsed_ms: 3, bytes: 4 }), text);
         assert_eq!(decode::<RecordOrder>(&parse(text)).unwrap().elapsed_ms, 3);

@@ -19,6 +19,7 @@ use super::{
     intent::{self, Intent},
     keys::{self, Kind},
     meta::Meta,
+    ranges::intents::{self, RangeIntent},
     txn::TxnEvent,
     view::{Fatal, State, View},
 };
@@ -85,8 +86,7 @@ impl Export {
             }
             Kind::Cell(_) => cell::read(value)?.0.is_live(self.meta.last_time).then_some(Kept::Cell),
             Kind::IdempotencyRecord => {
-                self.records
-                    .insert(dedup::decode::<dedup::IdempotencyRecord>(value)?.sequence, value.clone());
+                self.records.insert(dedup::IdempotencyRecord::decode(value)?.sequence, value.clone());
                 None
             }
             Kind::IdempotencyOrder(sequence) => {
@@ -108,7 +108,7 @@ impl Export {
 /// has the version 7, and a record of five minutes has the version 9. The slot's record is then five minutes
 /// old, too.
 pub fn sort_answers(answers: &mut [(Vec<u8>, Bytes)]) {
-    let version = |record: &Bytes| dedup::decode::<dedup::IdempotencyRecord>(record).ok()?.version();
+    let version = |record: &Bytes| dedup::IdempotencyRecord::decode(record).ok()?.version();
     answers.sort_by_cached_key(|(_, record)| Reverse(version(record)));
     let mut oldest = 0;
     for same in answers.chunk_by_mut(|one, next| version(&one.1) == version(&next.1)) {
@@ -151,7 +151,7 @@ pub fn is_of_slot(key: &[u8], value: &[u8]) -> bool {
 /// Returns whether an idempotency record has the results of a transaction's rows in ring order. Under another
 /// partitioner, a repeat would get each result for the wrong row.
 pub fn is_in_ring_order(record: &[u8]) -> bool {
-    dedup::decode::<dedup::IdempotencyRecord>(record)
+    dedup::IdempotencyRecord::decode(record)
         .is_ok_and(|record| matches!(record.xxh3_positions()[..], [first, second, ..] if first == second))
 }
 
@@ -163,7 +163,7 @@ pub fn answer_age_ms(key: &[u8]) -> u64 {
 fn read_answer(key: &[u8], value: &[u8]) -> Result<(u128, dedup::IdempotencyRecord), Fatal> {
     let key = key.get(16..).and_then(|key| <[u8; 16]>::try_from(key).ok());
     let key = key.ok_or_else(|| Fatal("the key of an answer is malformed".into()))?;
-    Ok((u128::from_be_bytes(key), dedup::decode(value)?))
+    Ok((u128::from_be_bytes(key), dedup::IdempotencyRecord::decode(value)?))
 }
 
 /// Returns whether a shard of a restored cluster has all of its backup.
@@ -212,6 +212,7 @@ pub(super) fn apply_import(
                     Open::Mark(mark) => {
                         meta.txn_and_index.refusal_mark = meta.txn_and_index.refusal_mark.max(mark)
                     }
+                    Open::Ranges(ranges) => intents::add(state, shard.group, &mut meta, ranges)?,
                     Open::Event(_) if state.get(&key)?.is_some() => {}
                     Open::Event(event) => {
                         match event {
@@ -246,6 +247,8 @@ pub(super) fn apply_import(
 enum Open {
     /// The refusal mark, which has the empty key.
     Mark(u64),
+    /// The range intents of a source.
+    Ranges(Vec<RangeIntent>),
     /// An intent or a commit record.
     Event(TxnEvent),
 }
@@ -254,6 +257,9 @@ enum Open {
 fn read_open(key_range: KeyRange, key: &[u8], value: &[u8]) -> Result<Option<Open>, Fatal> {
     if key.is_empty() {
         return Ok(value.try_into().ok().map(|mark| Open::Mark(u64::from_be_bytes(mark))));
+    }
+    if keys::is_of_range_intents(key) {
+        return Ok(Some(Open::Ranges(intents::decode(value)?)));
     }
     let (position, event) = if let Ok(id) = keys::read_commit_record(key) {
         intent::decode_record(value)?;

@@ -12,6 +12,8 @@
 //! 09 group                                                how far the name index is built
 //! 0a group number                                         a record of the change log
 //! 0b group table                                          the subscriptions of a table
+//! 0c group                                                the range intents
+//! 0d group table row                                      a pending index entry: an intent, by its name
 //! ```
 //!
 //! After a split, two or more shards keep their keys in one space. Keys that contain a position belong to
@@ -29,6 +31,7 @@ use std::borrow::Cow;
 use quoring_api::{
     command::Timestamp,
     ids::{GroupId, KeyRange, Position},
+    names::NameRange,
     transaction::TxnId,
 };
 
@@ -45,10 +48,21 @@ const COMMIT_RECORD: u8 = 8;
 const INDEX_PROGRESS: u8 = 9;
 const CHANGE_RECORD: u8 = 10;
 const SUBSCRIPTIONS: u8 = 11;
+const RANGE_INTENTS: u8 = 12;
+const PENDING: u8 = 13;
 
 /// The kinds of keys that start with their shard's group.
-const GROUP_KINDS: [u8; 7] =
-    [META, IDEMPOTENCY, IDEMPOTENCY_ORDER, NAME, INDEX_PROGRESS, CHANGE_RECORD, SUBSCRIPTIONS];
+const GROUP_KINDS: [u8; 9] = [
+    META,
+    IDEMPOTENCY,
+    IDEMPOTENCY_ORDER,
+    NAME,
+    INDEX_PROGRESS,
+    CHANGE_RECORD,
+    SUBSCRIPTIONS,
+    RANGE_INTENTS,
+    PENDING,
+];
 
 /// The keys before this one hold a shard's data. The later ones are derived from it, or wait to become data.
 pub const DATA_END: &[u8] = &[NAME];
@@ -248,15 +262,50 @@ pub fn names_after_table(group: GroupId, table: &str) -> Vec<u8> {
     key
 }
 
+/// Returns the range of the name index entries of some rows: `[from, to)`.
+pub(super) fn names_in(group: GroupId, table: &str, rows: &NameRange) -> (Vec<u8>, Vec<u8>) {
+    let to =
+        rows.to.as_deref().map_or_else(|| names_after_table(group, table), |to| names_from(group, table, to));
+    (names_from(group, table, &rows.from), to)
+}
+
+/// Returns the key of a row's pending index entry.
+pub(super) fn pending(group: GroupId, table: &str, row: &str) -> Vec<u8> {
+    into_pending(name(group, table, row, ""))
+}
+
+/// Returns the range of the pending index entries of some rows: `[from, to)`.
+pub(super) fn pending_in(group: GroupId, table: &str, rows: &NameRange) -> (Vec<u8>, Vec<u8>) {
+    let (from, to) = names_in(group, table, rows);
+    (into_pending(from), into_pending(to))
+}
+
+/// The two indexes have one layout.
+fn into_pending(mut name: Vec<u8>) -> Vec<u8> {
+    name[0] = PENDING;
+    name
+}
+
+/// Returns the key of a shard's range intents.
+pub(super) fn range_intents(group: GroupId) -> Vec<u8> {
+    group_prefix(RANGE_INTENTS, group, 0)
+}
+
+/// Returns whether a key is that of a shard's range intents.
+pub fn is_of_range_intents(key: &[u8]) -> bool {
+    key.first() == Some(&RANGE_INTENTS)
+}
+
 /// Returns the range of a shard's name index: `[from, to)`.
 pub fn names(group: GroupId) -> (Vec<u8>, Vec<u8>) {
     (group_prefix(NAME, group, 0), after_group(NAME, group))
 }
 
-/// Reads the table, the row and the column from the key of a name index entry.
+/// Reads the table, the row and the column from the key of an entry in the name index or the pending index.
 pub fn read_name(key: &[u8]) -> Result<(Cow<'_, str>, Cow<'_, str>, &str), Fatal> {
     let parse = || {
-        let (table, rest) = unescape(key.strip_prefix(&[NAME])?.get(8..)?)?;
+        let [NAME | PENDING, rest @ ..] = key else { return None };
+        let (table, rest) = unescape(rest.get(8..)?)?;
         let (row, column) = unescape(rest)?;
         Some((table, row, std::str::from_utf8(column).ok()?))
     };
@@ -314,9 +363,10 @@ pub fn is_of_leases(key: &[u8]) -> bool {
     key.starts_with(&[CELL, END[0], END[1]])
 }
 
-/// Returns whether a key is removed soon after it was written, in the ordinary course of things.
+/// Returns whether a key is removed soon after it was written, in the ordinary course of things. The pending
+/// index does not count, because ranges scan it, and so need its removed entries to be compacted.
 pub fn is_short_lived(key: &[u8]) -> bool {
-    matches!(key.first(), Some(&(INTENT | COMMIT_RECORD | CHANGE_RECORD)))
+    matches!(key.first(), Some(&(INTENT | COMMIT_RECORD | CHANGE_RECORD | RANGE_INTENTS)))
 }
 
 /// Returns the key of a row's intent.
@@ -451,8 +501,9 @@ pub(super) enum Kind {
     IdempotencyRecord,
     IdempotencyOrder(u64),
     Expiry,
-    /// An entry of the name index, or its progress.
+    /// An entry of the name index or of the pending index, or the name index's progress.
     Index,
+    /// The intent of a row, or the range intents.
     Intent,
     CommitRecord,
     /// A record of the change log, or the subscriptions of a table.
@@ -468,8 +519,8 @@ pub(super) fn kind(key: &[u8]) -> Result<Kind, Fatal> {
             key.last_chunk().map(|at| Kind::IdempotencyOrder(u64::from_be_bytes(*at)))
         }
         Some(&EXPIRY) => Some(Kind::Expiry),
-        Some(&NAME | &INDEX_PROGRESS) => Some(Kind::Index),
-        Some(&INTENT) => Some(Kind::Intent),
+        Some(&NAME | &INDEX_PROGRESS | &PENDING) => Some(Kind::Index),
+        Some(&INTENT | &RANGE_INTENTS) => Some(Kind::Intent),
         Some(&COMMIT_RECORD) => Some(Kind::CommitRecord),
         Some(&CHANGE_RECORD | &SUBSCRIPTIONS) => Some(Kind::History),
         _ => None,
@@ -601,6 +652,8 @@ mod tests {
         let record = commit_record(TxnId { home: position, stamp: 2, nonce: 3 });
         check(&record, &format!("08 | {POSITION} | 00*7 02 | 00*7 03"));
         check(&index_progress(group), "09 | 00*6 0102");
+        check(&range_intents(group), "0c | 00*6 0102");
+        check(&pending(group, "t", "r"), "0d | 00*6 0102 | 't' 0001 | 'r' 0001");
     }
 
     /// Names in which the bytes that are special to the codec are frequent.

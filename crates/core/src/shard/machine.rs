@@ -43,6 +43,7 @@ use super::{
     draft::{Drafter, holds},
     keys, leases,
     meta::{Meta, shortens},
+    ranges::{Extension, Found},
     reclaim,
     time::TICK_MS,
     txn::{self, TxnEvent},
@@ -118,7 +119,7 @@ impl CommandRun {
         let passed_lock = leases::passed_lock(state, shard, &meta, &command.writes)?;
         let reply = match known {
             Some(dedup::Replay::All(reply)) => reply,
-            _ if passed_lock.is_none() && txn::any_locked(state, shard, &meta, &command.writes)? => {
+            _ if passed_lock.is_none() && txn::any_locked(state, shard, &meta, &command.writes, None)? => {
                 Reply::Locked
             }
             known => {
@@ -170,7 +171,27 @@ impl CommandRun {
     ) -> Result<Reply, Fatal> {
         let mut meta = self.meta.map_or_else(|| Meta::read(state, self.shard), Ok)?;
         meta.advance(stamp);
-        let reply = txn::apply(state, self.shard, &mut meta, &mut self.recorder, step, events)?;
+        let extended = (step, &Extension::default());
+        let (reply, _) = txn::apply(state, self.shard, &mut meta, &mut self.recorder, extended, events)?;
+        self.meta = Some(meta);
+        Ok(reply)
+    }
+
+    /// Works as [`Self::apply_step`], for a step with an extension.
+    pub(crate) fn apply_extended_step<S: State + ?Sized>(
+        &mut self,
+        state: &mut S,
+        (mut step, extension): (Step, Extension),
+        stamp: EntryTime,
+        events: &mut Vec<TxnEvent>,
+    ) -> Result<(Reply, Found), Fatal> {
+        let mut meta = self.meta.map_or_else(|| Meta::read(state, self.shard), Ok)?;
+        let now = meta.advance(stamp);
+        if meta.expiry_entries > 0 {
+            extension.keep_ttls(state, self.shard.partitioner, now, &mut step)?;
+        }
+        let reply =
+            txn::apply(state, self.shard, &mut meta, &mut self.recorder, (&step, &extension), events)?;
         self.meta = Some(meta);
         Ok(reply)
     }
@@ -218,7 +239,7 @@ pub fn maintain(
         reclaim::reclaim(state, shard, &mut meta, &mut recorder, now, MAINTENANCE_MAX_CELLS)?;
     }
     if meta.is_reclaim_held() || meta.revised.is_on {
-        reclaim::announce(state, &mut meta, &mut recorder, now, MAINTENANCE_MAX_CELLS)?;
+        reclaim::announce(state, shard.group, &mut meta, &mut recorder, now, MAINTENANCE_MAX_CELLS)?;
     }
     recorder.finish(state, &mut meta);
     changes::end_unused(state, shard.group, &mut meta)?;
@@ -242,12 +263,12 @@ pub fn needs_maintenance(
     if then.next_record_expiry_ms <= then.elapsed_ms
         || (meta.is_watched() && watched.subscription_due_ms <= then.elapsed_ms)
         || (has_log && watched.log_due_ms <= then.elapsed_ms)
-        || (then.is_reclaim_held() && reclaim::has_unannounced(view, &meta, now)?)
+        || (then.is_reclaim_held() && reclaim::has_unannounced(view, shard.group, &meta, now)?)
     {
         return Ok(true);
     }
-    let expired = reclaim::has_due(view, &meta, now)?;
-    if expired && (!then.is_reclaim_held() || !reclaim::has_due(view, &meta, meta.last_time)?) {
+    let expired = reclaim::has_due(view, shard.group, &meta, now)?;
+    if expired && (!then.is_reclaim_held() || !reclaim::has_due(view, shard.group, &meta, meta.last_time)?) {
         return Ok(true);
     }
     // A jump would keep the cells that expire in the next hour, also those of later writes.

@@ -24,6 +24,8 @@ const TXN_AND_INDEX_FORMAT: u8 = 5;
 const WATCHED_FORMAT: u8 = 6;
 /// The format once [`Revised`] differs from its default, which takes cluster version 8.
 const REVISED_FORMAT: u8 = 7;
+/// The format once [`Ranged`] differs from its default, which takes cluster version 12.
+const RANGED_FORMAT: u8 = 8;
 
 /// The shard's counters and bounds. Snapshots carry them like any other key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +71,16 @@ pub(super) struct Meta {
     pub(super) watched: Watched,
     #[serde(skip)]
     pub(super) revised: Revised,
+    #[serde(skip)]
+    pub(super) ranged: Ranged,
+}
+
+/// The counters of the [ranges](super::ranges) of transactions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Ranged {
+    /// The size of the range intents, bytes. At 0, no request looks for one.
+    pub(super) intents_bytes: u64,
+    pub(super) has_pending_index: bool,
 }
 
 /// The state of the [revised rules](super::revision).
@@ -158,6 +170,7 @@ impl Default for Meta {
             txn_and_index: TxnAndIndexCounters::default(),
             watched: Watched::default(),
             revised: Revised::default(),
+            ranged: Ranged::default(),
         }
     }
 }
@@ -189,6 +202,16 @@ impl Meta {
                     ..meta
                 },
             ),
+            Some(&RANGED_FORMAT) => format::decode::<RANGED_FORMAT, (Self, _, _, _, _, _)>(bytes).map(
+                |(meta, frozen, txn_and_index, watched, revised, ranged)| Self {
+                    frozen,
+                    txn_and_index,
+                    watched,
+                    revised,
+                    ranged,
+                    ..meta
+                },
+            ),
             _ => format::decode::<FORMAT, Self>(bytes),
         };
         let meta = meta.map_err(|e| Fatal(format!("read the shard's counters: {e}")))?;
@@ -206,6 +229,14 @@ impl Meta {
 
     pub(super) fn write(&self, state: &mut (impl State + ?Sized), shard: AnyShard) {
         let bytes = match self.frozen {
+            _ if self.ranged != Ranged::default() => format::encode::<RANGED_FORMAT>(&(
+                self,
+                self.frozen,
+                self.txn_and_index,
+                self.watched,
+                self.revised,
+                self.ranged,
+            )),
             _ if self.revised != Revised::default() => format::encode::<REVISED_FORMAT>(&(
                 self,
                 self.frozen,
@@ -277,23 +308,9 @@ impl Meta {
         }
     }
 
-    /// Gives the shard a smaller arc. The caller writes the counters.
-    pub(super) fn narrow(
-        &mut self,
-        state: &mut (impl State + ?Sized),
-        shard: AnyShard,
-        key_range: KeyRange,
-    ) -> Result<(), Fatal> {
-        self.key_range = Some(key_range);
-        if self.txn_and_index.index != Index::Off {
-            self.txn_and_index.must_sweep = true;
-        }
-        // A sweep that is under way has passed entries that are outside the arc now.
-        if matches!(self.txn_and_index.index, Index::Sweeping | Index::Complete) {
-            self.txn_and_index.index = Index::Sweeping;
-            state.delete(keys::index_progress(shard.group));
-        }
-        self.count_intents(state)
+    /// Returns whether a transaction has locked a row or a range.
+    pub(super) fn has_locks(&self) -> bool {
+        self.txn_and_index.intents > 0 || self.ranged.intents_bytes > 0
     }
 
     /// Counts the intents again, after the shard has given up a part of its arc.
@@ -356,6 +373,7 @@ mod tests {
             txn_and_index: TxnAndIndexCounters::default(),
             watched: Watched::default(),
             revised: Revised::default(),
+            ranged: Ranged::default(),
         };
         let shard = AnyShard { group: GroupId(1), partitioner: AnyPartitioner::Xxh3 };
         let empty: BTreeMap<Vec<u8>, bytes::Bytes> = BTreeMap::new();
@@ -409,6 +427,11 @@ mod tests {
         let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
         check(&written, &format!("07 | {older} | 01 02 03 04 05 06 07 08 09 | 01 02 03 01 04 01"));
         assert_eq!(Meta::read(&state, shard).unwrap(), Meta { watched, revised, ..meta });
+        let ranged = Ranged { intents_bytes: 5, has_pending_index: true };
+        Meta { ranged, ..meta }.write(&mut state, shard);
+        let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
+        check(&written, &format!("08 | {older} | 00*9 | 00*5 | 05 01"));
+        assert_eq!(Meta::read(&state, shard).unwrap(), Meta { ranged, ..meta });
     }
 
     /// Damaged counters would otherwise overflow.

@@ -20,6 +20,7 @@ pub mod machine;
 pub mod merge;
 pub mod names;
 pub mod query;
+pub mod ranges;
 pub mod revision;
 pub mod slot;
 pub mod time;
@@ -36,6 +37,7 @@ mod reclaim;
 mod recover;
 mod released;
 mod scan;
+pub(crate) mod snapshot;
 mod split;
 
 pub use apply::{Applied, Effect, Fork, apply};

@@ -22,7 +22,8 @@ use super::{
     AnyShard, cell, changes, intent, keys,
     leases::{self, LeaseCells},
     meta::{Index, Meta},
-    txn, usage,
+    ranges::intents::{self, RangeIntent},
+    snapshot, usage,
     view::{Fatal, View},
 };
 use crate::ring::partitioner::AnyPartitioner;
@@ -110,7 +111,10 @@ pub(super) fn evaluate_as_of<V: View + ?Sized>(
         _ => key_range,
     };
     let (group, index, needs_time_commit) = (shard.group, meta.txn_and_index.index, Slot::new(false));
-    let reader = Reader { view, partitioner, key_range, group, index, meta, as_of, now, needs_time_commit };
+    // Range intents matter to a reader only because they keep cells from expiring.
+    let ranges = if meta.expiry_entries > 0 { intents::held(view, group, meta)? } else { Vec::new() };
+    let reader =
+        Reader { view, partitioner, key_range, group, index, meta, ranges, as_of, now, needs_time_commit };
     let result = match query {
         Query::Cell { table, row, column } => reader.cell(table, row, column),
         Query::Row { table, row } => reader.row(table, row),
@@ -129,7 +133,7 @@ pub(super) fn evaluate_as_of<V: View + ?Sized>(
         }
         Query::Names(scan) => reader.names(scan).map(QueryResult::Names),
         Query::Snapshot(writes) => {
-            txn::snapshot(view, shard, meta, as_of, writes, |header| reader.note_expiry(header))
+            snapshot::of_rows(view, shard, meta, as_of, writes, |header| reader.note_expiry(header))
                 .map(QueryResult::Snapshot)
         }
     };
@@ -146,6 +150,7 @@ pub(super) struct Reader<'v, V: ?Sized> {
     pub(super) group: GroupId,
     pub(super) index: Index,
     meta: &'v Meta,
+    ranges: Vec<RangeIntent>,
     as_of: Timestamp,
     now: Timestamp,
     /// Whether a cell in the result has expired by `now`.
@@ -170,27 +175,41 @@ impl<V: View + ?Sized> Reader<'_, V> {
 
     /// Returns whether a reader sees a cell of this row. A cell that a transaction has found does not expire
     /// under its lock: otherwise a reader could see it gone, and afterwards a write that required it.
-    pub(super) fn is_live_in(&self, row: &str, header: &cell::Header<'_>) -> Result<bool, Fatal> {
+    pub(super) fn is_live_in(
+        &self,
+        table: &str,
+        row: &str,
+        header: &cell::Header<'_>,
+    ) -> Result<bool, Fatal> {
         if self.is_live(header) {
             return Ok(true);
         }
-        let locked_at = intent::locked_at(self.view, self.meta, self.partitioner.position(row), row)?;
+        let locked_at = intents::frozen_at(
+            self.view,
+            self.meta,
+            &self.ranges,
+            table,
+            self.partitioner.position(row),
+            row,
+        )?;
         Ok(locked_at.is_some_and(|at| header.is_live(at)))
     }
 
     /// Returns the same for a stored cell.
     fn is_live_at(&self, key: &[u8], bytes: &[u8]) -> Result<bool, Fatal> {
         let (header, _) = cell::read(bytes)?;
-        Ok(self.is_live(&header)
-            || (self.meta.txn_and_index.intents > 0
-                && self.is_live_in(&keys::read_cell(key)?.row, &header)?))
+        if !self.meta.has_locks() {
+            return Ok(self.is_live(&header));
+        }
+        let name = keys::read_cell(key)?;
+        self.is_live_in(&name.table, &name.row, &header)
     }
 
     fn cell(&self, table: &str, row: &str, column: &str) -> Result<QueryResult, Fatal> {
         let position = self.partitioner.position(row);
         if let Some(bytes) = self.view.get(&keys::cell(table, position, row, column))? {
             let (header, value) = cell::read(&bytes)?;
-            if self.is_live_in(row, &header)? {
+            if self.is_live_in(table, row, &header)? {
                 return Ok(QueryResult::Cell(cell::build(&header, bytes.slice_ref(value))));
             }
         }
@@ -302,7 +321,7 @@ impl<V: View + ?Sized> Reader<'_, V> {
     ) -> Result<Option<(String, Cell)>, Fatal> {
         let (header, value) = cell::read(bytes)?;
         let name = keys::read_cell(key)?;
-        if !self.is_live_in(&name.row, &header)? {
+        if !self.is_live_in(&name.table, &name.row, &header)? {
             return Ok(None);
         }
         let value = if values { Bytes::copy_from_slice(value) } else { Bytes::new() };

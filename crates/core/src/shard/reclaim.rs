@@ -14,15 +14,16 @@ use std::ops::ControlFlow;
 
 use quoring_api::{
     command::{Timestamp, Write},
-    ids::{KeyRange, Position},
+    ids::{GroupId, KeyRange, Position},
 };
 
 use super::{
     AnyShard,
     cells::Cells,
     changes::Recorder,
-    intent, keys,
+    keys,
     meta::Meta,
+    ranges::intents,
     view::{Fatal, State, View},
 };
 
@@ -85,7 +86,7 @@ pub(super) fn reclaim(
         return Ok(());
     }
     let end = keys::expiry_bucket(now);
-    let due = walk(state, meta, Purpose::Reclaim, end, most)?;
+    let due = walk(state, shard.group, meta, Purpose::Reclaim, end, most)?;
     meta.revised.has_passed_locks |= due.has_passed_locks;
     meta.expiry_entries = meta.expiry_entries.saturating_sub(due.entries.len() as u64);
     (meta.expiry_cursor_time, meta.expiry_cursor_position) =
@@ -109,6 +110,7 @@ pub(super) fn reclaim(
 /// which reclaiming is held back, nor until a million cells of others are removed.
 pub(super) fn announce(
     state: &mut (impl State + ?Sized),
+    group: GroupId,
     meta: &mut Meta,
     recorder: &mut Recorder,
     now: Timestamp,
@@ -118,7 +120,7 @@ pub(super) fn announce(
         return Ok(());
     }
     let mut is_watched = |cell: &[u8]| Ok(!meta.revised.is_on || recorder.watches_key(state, meta, cell)?);
-    let due = walk(state, meta, Purpose::Announce(&mut is_watched), keys::expiry_bucket(now), most)?;
+    let due = walk(state, group, meta, Purpose::Announce(&mut is_watched), keys::expiry_bucket(now), most)?;
     meta.revised.has_passed_locks |= due.has_passed_locks;
     meta.watched.announced_to = (due.reached, due.reached_at);
     for (entry, cell) in due.entries {
@@ -132,26 +134,33 @@ pub(super) fn announce(
 pub(super) fn revisit(meta: &mut Meta, locked_at: Timestamp) {
     if meta.revised.has_passed_locks {
         meta.rewind_expiry(locked_at, Position(0));
-        meta.revised.has_passed_locks = meta.txn_and_index.intents > 0;
+        meta.revised.has_passed_locks = meta.has_locks();
     }
 }
 
 /// Returns whether there are due cells, or buckets that a bounded walk did not reach.
-pub(super) fn has_due(view: &(impl View + ?Sized), meta: &Meta, now: Timestamp) -> Result<bool, Fatal> {
-    finds_work(view, meta, Purpose::Reclaim, now)
+pub(super) fn has_due(
+    view: &(impl View + ?Sized),
+    group: GroupId,
+    meta: &Meta,
+    now: Timestamp,
+) -> Result<bool, Fatal> {
+    finds_work(view, group, meta, Purpose::Reclaim, now)
 }
 
 /// Returns whether [`announce`] has something to do.
 pub(super) fn has_unannounced(
     view: &(impl View + ?Sized),
+    group: GroupId,
     meta: &Meta,
     now: Timestamp,
 ) -> Result<bool, Fatal> {
-    Ok(meta.is_watched() && finds_work(view, meta, Purpose::Announce(&mut |_| Ok(true)), now)?)
+    Ok(meta.is_watched() && finds_work(view, group, meta, Purpose::Announce(&mut |_| Ok(true)), now)?)
 }
 
 fn finds_work(
     view: &(impl View + ?Sized),
+    group: GroupId,
     meta: &Meta,
     purpose: Purpose<'_>,
     now: Timestamp,
@@ -160,13 +169,14 @@ fn finds_work(
         return Ok(false);
     }
     let end = keys::expiry_bucket(now);
-    let due = walk(view, meta, purpose, end, 1)?;
+    let due = walk(view, group, meta, purpose, end, 1)?;
     Ok(!due.entries.is_empty() || (due.reached < end && !due.is_blocked))
 }
 
 /// Walks the buckets from the first that may have entries up to, but excluding, `end`.
 fn walk(
     view: &(impl View + ?Sized),
+    group: GroupId,
     meta: &Meta,
     mut purpose: Purpose<'_>,
     end: u64,
@@ -188,6 +198,7 @@ fn walk(
         is_blocked: false,
         has_passed_locks: false,
     };
+    let ranges = intents::held(view, group, meta)?;
     let (mut unwatched, mut last) = (0, None);
     let mut first = key_range.start.max(cursor.1);
     while bucket < end {
@@ -209,8 +220,10 @@ fn walk(
                 }
                 let (expires_at, cell) = keys::read_expiry(entry)?;
                 let mut is_locked = false;
-                if meta.txn_and_index.intents > 0 {
-                    let locked_at = intent::locked_at(view, meta, position, &keys::read_cell(&cell)?.row)?;
+                if meta.has_locks() {
+                    let name = keys::read_cell(&cell)?;
+                    let locked_at =
+                        intents::frozen_at(view, meta, &ranges, &name.table, position, &name.row)?;
                     is_locked = locked_at.is_some_and(|at| at < expires_at);
                 }
                 due.is_blocked = is_locked && !meta.revised.is_on;

@@ -159,8 +159,14 @@ mod tests {
         for order in [[7, 8], [8, 7]] {
             let (mut target, mut meta) = (Overlay::new(&empty), Meta::default());
             for last in order {
-                dedup::import(&mut target, SHARD, &mut meta, SLOT, dedup::decode(&source(last).0).unwrap())
-                    .unwrap();
+                dedup::import(
+                    &mut target,
+                    SHARD,
+                    &mut meta,
+                    SLOT,
+                    dedup::IdempotencyRecord::decode(&source(last).0).unwrap(),
+                )
+                .unwrap();
             }
             meta.write(&mut target, SHARD);
             assert_eq!([7, 8].map(|number| put(&mut target, number, 1)), [Reply::KeyReused, source(8).1]);

@@ -4,8 +4,8 @@
 //! the child the same counters with its own key range and a copy of all idempotency records. Versions
 //! therefore continue in both halves, and a repeated request finds its record in whichever half has its row
 //! now. Cells, expiry index entries, intents and commit records change owner without being moved. The child
-//! gets a copy of the subscriptions and of its part of the change log. It begins without a name index, and
-//! builds its own.
+//! gets a copy of the subscriptions, and its parts of the change log and of the range intents. It begins
+//! without a name index, and builds its own.
 
 use std::ops::ControlFlow;
 
@@ -17,7 +17,8 @@ use quoring_api::{
 
 use super::{
     AnyShard, changes, keys,
-    meta::{Index, Meta},
+    meta::{Index, Meta, Ranged},
+    ranges::{intents, pending},
     view::{Fatal, State, View},
 };
 use crate::coordinator::scaling::{MIN_CUT_FOLDER_ROWS, Span};
@@ -39,7 +40,9 @@ pub fn split(
     if is_possible {
         let child = AnyShard { group: split.child, ..shard };
         let arc = KeyRange { start: split.at, end: key_range.end };
-        let mut upper = Meta { key_range: Some(arc), ..meta };
+        let mut upper = Meta { key_range: Some(arc), ranged: Ranged::default(), ..meta };
+        let held = intents::held(state, shard.group, &meta)?;
+        intents::store(state, split.child, &mut upper, held);
         changes::split(state, (shard.group, split.child), &mut upper, arc)?;
         (upper.txn_and_index.index, upper.txn_and_index.must_sweep) = (Index::Off, false);
         upper.count_intents(state)?;
@@ -60,6 +63,30 @@ pub fn split(
     }
     meta.write(state, shard);
     Ok(is_possible)
+}
+
+impl Meta {
+    /// Gives the shard a smaller arc. The caller writes the counters.
+    pub(super) fn narrow(
+        &mut self,
+        state: &mut (impl State + ?Sized),
+        shard: AnyShard,
+        key_range: KeyRange,
+    ) -> Result<(), Fatal> {
+        pending::switch(state, shard.group, self, false)?;
+        self.key_range = Some(key_range);
+        let held = intents::held(state, shard.group, self)?;
+        intents::store(state, shard.group, self, held);
+        if self.txn_and_index.index != Index::Off {
+            self.txn_and_index.must_sweep = true;
+        }
+        // A sweep that is under way has passed entries that are outside the arc now.
+        if matches!(self.txn_and_index.index, Index::Sweeping | Index::Complete) {
+            self.txn_and_index.index = Index::Sweeping;
+            state.delete(keys::index_progress(shard.group));
+        }
+        self.count_intents(state)
+    }
 }
 
 /// Returns the key range that a shard has recorded as its own; `None` before its first split.

@@ -27,6 +27,8 @@
 //! Intents and records are keyed by position, so they follow their rows through splits and merges. Both
 //! halves of a split inherit the mark, and a merge keeps the higher one.
 //!
+//! [`super::ranges`] extends these steps to ranges of names.
+//!
 //! # Example: a `Commit` that arrives late
 //!
 //! A transaction moves 30 from the row `ann` in shard A to the row `bob` in shard B. Both rows hold 100.
@@ -58,9 +60,8 @@ use quoring_api::{
     command::{IdempotencyKey, MAX_READ_BYTES, Reply, Timestamp, Version, Write, WriteResult},
     ids::Position,
     partitioner::AnyPartitioner,
-    transaction::{Evaluated, Others, Size, Snapshot, Step, StepReply, TxnId},
+    transaction::{Evaluated, Others, Size, Step, StepReply, TxnId},
 };
-use xxhash_rust::xxh3::Xxh3;
 
 use super::{
     AnyShard,
@@ -72,6 +73,7 @@ use super::{
     intent::{self, Intent, Lock},
     keys,
     meta::Meta,
+    ranges::{self, Extension, Found, RangeIntent, intents::MAX_RANGE_INTENTS_BYTES, pending},
     reclaim,
     view::{Fatal, State, View},
 };
@@ -115,6 +117,11 @@ pub fn is_remembered(results: &[WriteResult]) -> bool {
         || (results.iter().any(is_refused) && !results.contains(&WriteResult::TooLarge))
 }
 
+/// Works as [`is_remembered`], for a transaction that may have ranges.
+pub fn is_final(results: &[WriteResult], found: &Found) -> bool {
+    matches!(found, Found::Failed(_)) || (found.is_accepted() && is_remembered(results))
+}
+
 /// Turns the results of applied rows into [`WriteResult::Skipped`], for a transaction that is rejected.
 pub fn skip_applied(results: &mut [WriteResult]) {
     results.iter_mut().filter(|result| is_applied(result)).for_each(|result| *result = WriteResult::Skipped);
@@ -126,15 +133,15 @@ pub(super) fn apply<S: State + ?Sized>(
     shard: AnyShard,
     meta: &mut Meta,
     recorder: &mut Recorder,
-    step: &Step<impl AsRef<str>, impl AsRef<[u8]>>,
+    (step, extension): (&Step<impl AsRef<str>, impl AsRef<[u8]>>, &Extension),
     events: &mut Vec<TxnEvent>,
-) -> Result<Reply, Fatal> {
-    let (first, last) = step.span(|row| shard.partitioner.position(row));
+) -> Result<(Reply, Found), Fatal> {
+    let ((first, last), found) = (extension.span(step, shard.partitioner), Found::default());
     if meta.frozen.is_some() || !meta.owns(first) || !meta.owns(last) {
-        return Ok(Reply::WrongShard);
+        return Ok((Reply::WrongShard, found));
     }
-    let mut participant = Participant { state, shard, meta, recorder, events };
-    match step {
+    let mut participant = Participant { state, shard, meta, recorder, events, extension, found };
+    let reply = match step {
         Step::Prepare { id, writes, .. } => participant.prepare(*id, writes),
         Step::Commit { id, writes, others, idempotency_key } => {
             participant.commit(*id, writes, others, idempotency_key.as_ref())
@@ -148,7 +155,8 @@ pub(super) fn apply<S: State + ?Sized>(
             }
             Ok(Reply::Step(StepReply::Done))
         }
-    }
+    };
+    Ok((reply?, participant.found))
 }
 
 struct Participant<'a, S: ?Sized> {
@@ -157,6 +165,9 @@ struct Participant<'a, S: ?Sized> {
     meta: &'a mut Meta,
     recorder: &'a mut Recorder,
     events: &'a mut Vec<TxnEvent>,
+    extension: &'a Extension,
+    /// The outcome of the ranges, which goes with the reply.
+    found: Found,
 }
 
 impl<S: State + ?Sized> Participant<'_, S> {
@@ -165,13 +176,18 @@ impl<S: State + ?Sized> Participant<'_, S> {
         id: TxnId,
         writes: &[Write<impl AsRef<str>, impl AsRef<[u8]>>],
     ) -> Result<Reply, Fatal> {
-        if any_locked(self.state, self.shard, self.meta, writes)? {
+        if self.must_wait(id, writes)? {
             return Ok(Reply::Locked);
         }
         if self.meta.txn_and_index.intents >= MAX_LOCKED_ROWS
             || self.meta.txn_and_index.intents_bytes >= MAX_INTENTS_BYTES
+            || (self.extension.arc.is_some() && self.meta.ranged.intents_bytes >= MAX_RANGE_INTENTS_BYTES)
         {
             return Ok(Reply::Step(StepReply::Full));
+        }
+        if !self.found.is_accepted() {
+            let results = vec![WriteResult::Skipped; writes.len()];
+            return Ok(Reply::Step(StepReply::Prepared(Evaluated { results, size: Size::default() })));
         }
         let Part { drafts, size, version } = self.draft(writes, Size::default())?;
         let must_lock = !drafts.iter().any(|(_, draft)| is_failed_condition(&draft.result));
@@ -184,15 +200,45 @@ impl<S: State + ?Sized> Participant<'_, S> {
                 let (intent, row) =
                     (Intent { id, at: self.meta.last_time, changes, version }, write.row.as_ref());
                 intent::insert(self.state, self.meta, keys::intent(position, row), intent.encode());
+                pending::note(self.state, self.shard.group, self.meta, &intent, true)?;
                 self.events.push(TxnEvent::Locked(intent.lock(position, row)?));
             }
             results.push(draft.result);
+        }
+        if must_lock && self.extension.arc.is_some() {
+            self.lock_ranges(id)?;
         }
         if may_commit {
             // The versions are taken now. No other write gives a locked row a higher one meanwhile.
             self.meta.version = version;
         }
         Ok(Reply::Step(StepReply::Prepared(Evaluated { results, size })))
+    }
+
+    /// Returns whether another transaction holds up the rows or the ranges. If none does, it reads the
+    /// ranges.
+    fn must_wait<B>(&mut self, id: TxnId, writes: &[Write<impl AsRef<str>, B>]) -> Result<bool, Fatal> {
+        if any_locked(self.state, self.shard, self.meta, writes, Some(id))? {
+            return Ok(true);
+        }
+        let Some(found) = ranges::read::read_in_step(self.state, self.shard, self.meta, self.extension)?
+        else {
+            return Ok(true);
+        };
+        self.found = found;
+        Ok(false)
+    }
+
+    fn lock_ranges(&mut self, id: TxnId) -> Result<(), Fatal> {
+        let at = self.meta.last_time;
+        let intents = self.extension.parts(self.shard.partitioner).map(|(_, range, arc)| RangeIntent {
+            id,
+            at,
+            table: range.table.clone(),
+            names: range.read_names().clone(),
+            arc,
+        });
+        ranges::intents::add(self.state, self.shard.group, self.meta, intents.collect())
     }
 
     fn commit(
@@ -205,7 +251,9 @@ impl<S: State + ?Sized> Participant<'_, S> {
         if let Some(key) = idempotency_key {
             match dedup::find(self.state, self.shard, key, self.meta)? {
                 Some(dedup::Previous::Record(record)) => {
-                    return Ok(Reply::Step(StepReply::Repeated(record.into_results())));
+                    let (results, found) = record.into_results();
+                    self.found = found;
+                    return Ok(Reply::Step(StepReply::Repeated(results)));
                 }
                 Some(dedup::Previous::KeyReused) => return Ok(Reply::KeyReused),
                 // No gateway gives a transaction a slot.
@@ -214,29 +262,42 @@ impl<S: State + ?Sized> Participant<'_, S> {
         }
         let results = if others.results.iter().any(is_failed_condition) {
             vec![WriteResult::Skipped; writes.len()]
+        } else if !self.extension.found.is_accepted() {
+            self.found = self.extension.found.clone();
+            vec![WriteResult::Skipped; writes.len()]
         } else if others.is_locked && id.stamp <= self.meta.txn_and_index.refusal_mark {
             return Ok(Reply::Step(StepReply::Outdated(self.meta.txn_and_index.refusal_mark)));
-        } else if any_locked(self.state, self.shard, self.meta, writes)? {
+        } else if self.must_wait(id, writes)? {
             return Ok(Reply::Locked);
         } else {
             self.decide(id, writes, others)?
         };
-        if let (Some(key), Some(home)) = (idempotency_key, writes.last()) {
-            self.remember(key, home.row.as_ref(), [&others.results[..], &results].concat())?;
+        if let Some(key) = idempotency_key.filter(|_| !writes.is_empty() || !self.extension.ranges.is_empty())
+        {
+            let last_row = writes.last().map(|write| write.row.as_ref());
+            let is_home = |row: &&str| {
+                self.extension.ranges.is_empty() || self.shard.partitioner.position(row) == id.home
+            };
+            let home = last_row.filter(is_home);
+            self.remember(key, home, [&others.results[..], &results].concat())?;
         }
         Ok(Reply::Step(StepReply::Decided(results)))
     }
 
-    /// Drafts the home's rows, and commits if all rows of the transaction can be applied.
+    /// Drafts the home's rows, and commits if the ranges and all rows of the transaction allow that.
     fn decide(
         &mut self,
         id: TxnId,
         writes: &[Write<impl AsRef<str>, impl AsRef<[u8]>>],
         others: &Others<impl AsRef<str>>,
     ) -> Result<Vec<WriteResult>, Fatal> {
+        let Extension { ranges, is_previewed, found, .. } = self.extension;
+        let mut found = found.clone();
+        found.add(std::mem::take(&mut self.found), ranges, *is_previewed);
+        self.found = found.judge(ranges);
         let Part { drafts, version, .. } = self.draft(writes, others.size)?;
         let commits = drafts.iter().map(|(_, draft)| &draft.result).chain(&others.results).all(is_applied);
-        if !commits {
+        if !commits || !self.found.is_accepted() {
             let mut results: Vec<_> = drafts.into_iter().map(|(_, draft)| draft.result).collect();
             skip_applied(&mut results);
             return Ok(results);
@@ -278,21 +339,20 @@ impl<S: State + ?Sized> Participant<'_, S> {
         self.recorder.log_write(self.state, self.meta, origin)
     }
 
-    /// Keeps the results of all rows for a repeat. All stand under the home's row, by which a restore places
-    /// the record.
+    /// Keeps the outcome of all rows and ranges for a repeat.
     fn remember(
         &mut self,
         key: &IdempotencyKey,
-        home: &str,
+        home: Option<&str>,
         mut results: Vec<WriteResult>,
     ) -> Result<(), Fatal> {
-        if !is_remembered(&results) {
+        if !is_final(&results, &self.found) {
             return Ok(());
         }
-        if !results.iter().all(is_applied) {
+        if !results.iter().all(is_applied) || !self.found.is_accepted() {
             skip_applied(&mut results);
         }
-        dedup::save(self.state, self.shard, self.meta, key, None, results.iter().map(|result| (home, result)))
+        dedup::save_transaction(self.state, self.shard, self.meta, key, home, (results, self.found.clone()))
     }
 
     fn resolve(&mut self, id: TxnId, rows: &[impl AsRef<str>], is_committed: bool) -> Result<Reply, Fatal> {
@@ -301,6 +361,7 @@ impl<S: State + ?Sized> Participant<'_, S> {
             let Some(intent) = intent::take(self.state, self.meta, keys::intent(position, row), id)? else {
                 continue;
             };
+            pending::note(self.state, self.shard.group, self.meta, &intent, false)?;
             reclaim::revisit(self.meta, intent.at);
             if is_committed {
                 self.store(
@@ -311,6 +372,11 @@ impl<S: State + ?Sized> Participant<'_, S> {
                 )?;
             }
             self.events.push(TxnEvent::Unlocked(id, row.to_owned()));
+        }
+        if self.extension.arc.is_some()
+            && let Some(at) = ranges::intents::remove(self.state, self.shard.group, self.meta, id)?
+        {
+            reclaim::revisit(self.meta, at);
         }
         Ok(Reply::Step(StepReply::Done))
     }
@@ -338,16 +404,16 @@ impl<S: State + ?Sized> Participant<'_, S> {
 }
 
 /// The drafts of a transaction's rows in one shard.
-struct Part {
-    drafts: Vec<(Position, Draft)>,
-    size: Size,
+pub(super) struct Part {
+    pub(super) drafts: Vec<(Position, Draft)>,
+    pub(super) size: Size,
     /// The shard's last version once the drafts are applied.
     version: u64,
 }
 
 impl Part {
     /// Drafts rows. `used` is the size of the transaction in other shards.
-    fn draft<V: View + ?Sized>(
+    pub(super) fn draft<V: View + ?Sized>(
         mut drafter: Drafter<'_, V>,
         shard: AnyShard,
         writes: &[Write<impl AsRef<str>, impl AsRef<[u8]>>],
@@ -372,7 +438,7 @@ fn version_of(result: &WriteResult) -> Option<Version> {
 }
 
 /// Returns a drafter for one step, at the shard's time.
-fn drafter<'v, V: ?Sized>(
+pub(super) fn drafter<'v, V: ?Sized>(
     view: &'v V,
     meta: &Meta,
     observe: &'v mut dyn FnMut(Option<&Header<'_>>),
@@ -389,8 +455,20 @@ fn drafter<'v, V: ?Sized>(
     }
 }
 
-/// Returns whether a transaction has locked one of the rows.
+/// Returns whether one of the rows is locked, or lies in a range intent of another transaction than `own`.
 pub(super) fn any_locked<B>(
+    view: &(impl View + ?Sized),
+    shard: AnyShard,
+    meta: &Meta,
+    writes: &[Write<impl AsRef<str>, B>],
+    own: Option<TxnId>,
+) -> Result<bool, Fatal> {
+    Ok(any_row_locked(view, shard, meta, writes)?
+        || ranges::intents::any_covered(view, shard, meta, writes, own)?)
+}
+
+/// Returns whether one of the rows has an intent.
+pub(super) fn any_row_locked<B>(
     view: &(impl View + ?Sized),
     shard: AnyShard,
     meta: &Meta,
@@ -422,43 +500,6 @@ pub fn grows(
     let drafter = Drafter { measures_growth: true, ..drafter(view, &meta, observe) };
     let part = Part::draft(drafter, shard, writes, Size::default())?;
     Ok(part.drafts.iter().map(|(_, draft)| draft.growth).sum::<i64>() > 0)
-}
-
-/// Evaluates the rows of a transaction that only reads; `None` if one of them is locked. `see` gets every
-/// live cell that the result depends on.
-///
-/// A read of one row may pass an intent that is younger than the read. A read of several rows may not: that
-/// transaction may have committed meanwhile, and another row may already show what followed from it.
-///
-/// Equal fingerprints prove that the cells have not changed in between. A new TTL takes no version, but an
-/// expiry returns to a former value only if some write shortens the cell's life, and the shard counts those
-/// writes. The result is `None` until it has begun to count.
-pub(super) fn snapshot(
-    view: &(impl View + ?Sized),
-    shard: AnyShard,
-    meta: &Meta,
-    as_of: Timestamp,
-    writes: &[Write],
-    mut see: impl FnMut(&Header<'_>),
-) -> Result<Option<Snapshot>, Fatal> {
-    if !meta.counts_shortenings() || any_locked(view, shard, meta, writes)? {
-        return Ok(None);
-    }
-    let mut hasher = Xxh3::new();
-    hasher.update(&meta.txn_and_index.shortenings.to_be_bytes());
-    let mut observe = |header: Option<&Header<'_>>| {
-        header.into_iter().for_each(&mut see);
-        let numbers = match header {
-            Some(header) => [1, header.version, header.expires_at.map_or(0, |at| at.0)],
-            // An absent cell has no version. It cannot have come and gone while the counter stood still.
-            None => [0, meta.version, 0],
-        };
-        hasher.update(numbers.map(u64::to_be_bytes).as_flattened());
-    };
-    let drafter = Drafter { now: as_of, ..drafter(view, meta, &mut observe) };
-    let Part { drafts, size, .. } = Part::draft(drafter, shard, writes, Size::default())?;
-    let results = drafts.into_iter().map(|(_, draft)| draft.result).collect();
-    Ok(Some(Snapshot { evaluated: Evaluated { results, size }, fingerprint: hasher.digest128() }))
 }
 
 #[cfg(test)]

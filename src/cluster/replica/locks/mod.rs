@@ -1,7 +1,7 @@
 //! A replica's picture of its shard's open transactions, and the requests that wait for them.
 //!
 //! The shard's state decides whether a write meets a lock. This table only spares the log the attempts that
-//! would fail, and makes waiting fair (`queue`). Reads, however, rely on it.
+//! would fail, and makes waiting fair (`queue`, `ranges`). Reads, however, rely on it.
 //!
 //! Invariant: a lock is listed here from before its intent can be read, until after its resolution can be
 //! read. So a read that has passed its barrier finds every intent that existed when it began, and waits for
@@ -10,16 +10,15 @@
 //! than the locks that it finds at once, and a busy row starves no reader.
 
 mod queue;
+mod ranges;
+mod row;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     ops::Bound,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::SeqCst},
-    },
+    sync::atomic::{AtomicBool, Ordering::SeqCst},
     time::Duration,
 };
 
@@ -32,20 +31,21 @@ use quoring_api::{
 };
 use quoring_core::shard::{
     intent::{Lock, TableFilter},
+    ranges::{Range, RangeIntent},
     txn::TxnEvent,
 };
-use tokio::{
-    sync::{Notify, watch},
-    time::Instant,
+use tokio::time::Instant;
+
+pub use self::row::SETTLE_AFTER;
+pub(super) use self::{
+    queue::Claim,
+    ranges::Wants,
+    row::{ClaimKind, Release},
 };
-
-pub(super) use self::queue::Claim;
-
-/// The age at which the leader settles an intent, as its gateway may be dead. It tries again as often.
-pub const SETTLE_AFTER: Duration = Duration::from_secs(2);
-
-/// The age at which the leader settles an intent that holds up an urgent, older transaction.
-const HASTEN_AFTER: Duration = Duration::from_millis(150);
+use self::{
+    ranges::Ranges,
+    row::{Held, Row},
+};
 
 /// The age at which the home's leader finishes a transaction whose commit record is still there.
 const FINISH_AFTER: Duration = Duration::from_secs(4);
@@ -53,7 +53,7 @@ const FINISH_AFTER: Duration = Duration::from_secs(4);
 /// The open transactions of one replica.
 #[derive(Default)]
 pub struct Locks {
-    /// Whether the table has any row. A request usually reads no more than this.
+    /// Whether the table has any row or range. A request usually reads no more than this.
     has_rows: AtomicBool,
     table: Mutex<Table>,
 }
@@ -61,6 +61,7 @@ pub struct Locks {
 #[derive(Default)]
 struct Table {
     rows: BTreeMap<String, Row>,
+    ranges: Ranges,
     /// The commit records, each with the time at which it is overdue.
     records: BTreeMap<TxnId, Instant>,
     /// The locks and records that are removed by entries whose writes cannot be read yet.
@@ -71,61 +72,9 @@ struct Table {
     claims: u64,
 }
 
-/// A row that is locked, or that a request waits for.
-#[derive(Default)]
-struct Row {
-    /// A row has one intent at most, but the next may be applied before the last one's resolution is
-    /// readable.
-    held: Vec<Held>,
-    /// Whether a `Prepare` for the row is on its way through the log.
-    is_preparing: bool,
-    queue: BTreeMap<Place, Waiter>,
-    /// The writes in the queue that were told that the row is free, and have not yet acted on that.
-    called: BTreeSet<Place>,
-}
-
-struct Held {
-    id: TxnId,
-    position: Position,
-    tables: TableFilter,
-    since: Instant,
-    overdue_at: Instant,
-    /// Wakes the readers when it is dropped.
-    released: Option<watch::Sender<()>>,
-}
-
-/// When a claim's request began, and the claim's number.
-type Place = (Instant, u64);
-
-/// What a write does with its rows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ClaimKind {
-    /// It only needs them to be free.
-    Passes,
-    /// It locks them.
-    Locks,
-}
-
-/// A claim as the queue of a row has it.
-struct Waiter {
-    kind: ClaimKind,
-    wake: Arc<Notify>,
-}
-
-/// Closes when a lock is released.
-pub(super) type Release = watch::Receiver<()>;
-
-impl Held {
-    fn release(&mut self) -> Release {
-        self.released.get_or_insert_with(|| watch::Sender::new(())).subscribe()
-    }
-}
-
 impl Table {
     fn add(&mut self, Lock { id, position, row, tables }: Lock) {
-        let since = Instant::now();
-        let held = Held { id, position, tables, since, overdue_at: since + SETTLE_AFTER, released: None };
-        self.rows.entry(row).or_default().held.push(held);
+        self.rows.entry(row).or_default().held.push(Held::new(id, position, tables));
     }
 
     /// Changes a row, wakes those whose turn it may be, and drops the row if nothing is left of it.
@@ -148,7 +97,7 @@ impl Table {
 }
 
 impl Locks {
-    /// Returns whether any row is locked or claimed.
+    /// Returns whether any row or range is locked or claimed.
     pub(super) fn has_rows(&self) -> bool {
         self.has_rows.load(SeqCst)
     }
@@ -156,7 +105,7 @@ impl Locks {
     fn with_table<T>(&self, work: impl FnOnce(&mut Table) -> T) -> T {
         let mut table = self.table.lock();
         let result = work(&mut table);
-        self.has_rows.store(!table.rows.is_empty(), SeqCst);
+        self.has_rows.store(!table.rows.is_empty() || !table.ranges.is_empty(), SeqCst);
         result
     }
 
@@ -174,9 +123,17 @@ impl Locks {
         });
     }
 
+    /// Takes over all range intents of the shard. No read waits for them, so any moment will do.
+    pub(super) fn note_ranges(&self, intents: Vec<RangeIntent>) {
+        self.with_table(|table| table.ranges.replace(intents));
+    }
+
     /// Drops the locks and records that the noted events have removed. Call it once their writes can be read.
     pub(super) fn release(&self) {
         self.with_table(|table| {
+            if !table.ended.is_empty() {
+                table.ranges.wake_readers();
+            }
             for event in std::mem::take(&mut table.ended) {
                 match event {
                     TxnEvent::Unlocked(id, name) => table.change(&name, |row| {
@@ -272,15 +229,24 @@ impl Locks {
         releases
     }
 
-    /// Makes the transactions overdue that hold these rows against an older one, and may be waiting for it.
-    pub(super) fn hasten(&self, rows: &[&str], older: TxnId) {
-        let (mut table, now) = (self.table.lock(), Instant::now());
-        for name in rows {
-            let held = table.rows.get_mut(*name).into_iter().flat_map(|row| &mut row.held);
-            for held in held.filter(|held| held.id.stamp > older.stamp && now - held.since >= HASTEN_AFTER) {
-                held.overdue_at = held.overdue_at.min(now);
-            }
-        }
+    /// Works as [`Self::before`], for a range of a transaction.
+    pub(super) fn before_range(&self, range: &Range) -> Vec<Release> {
+        ranges::held_in(&mut self.table.lock().rows, &range.table, range.read_names())
+            .map(Held::release)
+            .collect()
+    }
+
+    /// Returns the arcs in which a transaction has range intents here.
+    pub(crate) fn arcs_of(&self, id: TxnId) -> Vec<KeyRange> {
+        let table = self.table.lock();
+        table
+            .ranges
+            .held
+            .get(&id)
+            .into_iter()
+            .flat_map(|(_, intents)| intents)
+            .map(|intent| intent.arc)
+            .collect()
     }
 
     /// Returns at most `most` transactions that should have ended by now, the longest overdue first, each
@@ -292,7 +258,10 @@ impl Locks {
             row.held.iter_mut().map(move |held| (held.id, Some(name), &mut held.overdue_at))
         });
         let records = table.records.iter_mut().map(|(id, overdue_at)| (*id, None, overdue_at));
-        for (id, row, overdue_at) in locks.chain(records).filter(|(_, _, overdue_at)| **overdue_at <= now) {
+        let ranges = table.ranges.held.values_mut().map(|(held, _)| (held.id, None, &mut held.overdue_at));
+        for (id, row, overdue_at) in
+            locks.chain(records).chain(ranges).filter(|(_, _, overdue_at)| **overdue_at <= now)
+        {
             overdue.entry(id).or_default().push((row, overdue_at));
         }
         let mut overdue: Vec<_> = overdue.into_iter().collect();

@@ -11,19 +11,27 @@
 use std::{sync::Arc, time::Duration};
 
 use quoring_api::error::Error;
+use quoring_core::shard::intent::TableFilter;
 use tokio::{
     sync::Notify,
     time::{Instant, timeout_at},
 };
 
-use super::{ClaimKind, Held, Locks, Place, Release, Row, Table, Waiter};
+use super::{
+    Locks, Table,
+    ranges::{Listed, Wants},
+    row::{ClaimKind, Held, Place, Release, Row, Waiter},
+};
 
-/// Maximum number of places in the queues of one shard. A write takes one for each of its rows.
+/// Maximum number of places in the queues of one shard. A write takes one for each row and range.
 const MAX_WAITING_ROWS: usize = 65_536;
 
 /// The age from which a lock counts as stuck. A write that waits for such a lock leaves the queues, so that
 /// it does not keep others from its other rows.
 const STUCK_AFTER: Duration = Duration::from_millis(500);
+
+/// The age at which the leader settles an intent that holds up an urgent, older transaction.
+const HASTEN_AFTER: Duration = Duration::from_millis(150);
 
 impl Held {
     fn is_stuck(&self) -> bool {
@@ -65,6 +73,9 @@ pub(in crate::cluster::replica) struct Claim<'a> {
     /// Set while the claim is in the queues of its rows.
     wake: Option<Arc<Notify>>,
     is_preparing: bool,
+    wants: Wants<&'a str>,
+    /// Whether the claim is [`Listed`].
+    is_listed: bool,
 }
 
 /// What a claim does next.
@@ -78,13 +89,23 @@ impl<'a> Claim<'a> {
     /// Creates the claim of a request that began at `since`.
     pub(in crate::cluster::replica) fn new(
         locks: &'a Locks,
-        mut rows: Vec<&'a str>,
+        wants: Wants<&'a str>,
         kind: ClaimKind,
         since: Instant,
     ) -> Self {
+        let mut rows: Vec<_> = wants.rows.iter().map(|(_, row)| *row).collect();
         rows.sort_unstable();
         rows.dedup();
-        Self { locks, rows, kind, place: (since, 0), wake: None, is_preparing: false }
+        Self {
+            locks,
+            rows,
+            kind,
+            place: (since, 0),
+            wake: None,
+            is_preparing: false,
+            wants,
+            is_listed: false,
+        }
     }
 
     /// Waits for the claim's turn, and returns whether that has come by `until`. The claim keeps later ones
@@ -104,30 +125,48 @@ impl<'a> Claim<'a> {
         }
     }
 
-    /// Returns the claim's rows.
-    pub(in crate::cluster::replica) fn rows(&self) -> &[&'a str] {
-        &self.rows
+    /// Returns whether a lock in the claim's way is stuck.
+    pub(in crate::cluster::replica) fn is_stuck(&self) -> bool {
+        let mut is_stuck = false;
+        self.visit_blockers(&mut self.locks.table.lock(), |held| is_stuck |= held.is_stuck());
+        is_stuck
     }
 
-    /// Returns whether one of the claim's rows has a lock that is stuck.
-    pub(in crate::cluster::replica) fn is_stuck(&self) -> bool {
-        let table = self.locks.table.lock();
-        self.rows
-            .iter()
-            .filter_map(|name| table.rows.get(*name))
-            .flat_map(|row| &row.held)
-            .any(Held::is_stuck)
+    /// Makes the younger transactions in the claim's way overdue, because they may be waiting for its own.
+    /// Every writer of two rows in a range can form such a cycle with that range, and the writer hastens
+    /// nobody. A range therefore also hastens the older transactions that are stuck with a row.
+    pub(in crate::cluster::replica) fn hasten(&self) {
+        let (Some(own), now) = (self.wants.id, Instant::now()) else { return };
+        self.visit_blockers(&mut self.locks.table.lock(), |held| {
+            let is_stuck_writer = held.is_stuck() && held.tables.meets(TableFilter::ALL);
+            if (held.id.stamp > own.stamp && now - held.since >= HASTEN_AFTER)
+                || (is_stuck_writer && !self.wants.ranges.is_empty())
+            {
+                held.overdue_at = held.overdue_at.min(now);
+            }
+        });
+    }
+
+    fn visit_blockers(&self, table: &mut Table, mut visit: impl FnMut(&mut Held)) {
+        for name in &self.rows {
+            table.rows.get_mut(*name).into_iter().flat_map(|row| &mut row.held).for_each(&mut visit);
+        }
+        table.ranges.visit_blockers(&mut table.rows, &self.wants, visit);
     }
 
     /// Lets later claims go. A write calls it once it is proposed, and a `Prepare` once it is applied.
     pub(in crate::cluster::replica) fn leave(&mut self) {
-        if self.wake.is_some() || self.is_preparing {
+        if self.wake.is_some() || self.is_preparing || self.is_listed {
             let locks = self.locks;
             locks.with_table(|table| self.leave_table(table));
         }
     }
 
     fn next(&mut self, table: &mut Table) -> Result<Next, Error> {
+        // It has waited aside, and competes again.
+        if self.wake.is_none() {
+            self.unlist(table);
+        }
         if self.place.1 == 0 {
             table.claims += 1;
             self.place.1 = table.claims;
@@ -136,22 +175,59 @@ impl<'a> Claim<'a> {
             let is_first = row.queue.first_key_value().is_none_or(|(first, _)| *first >= self.place);
             row.is_free() && ((is_first && row.called.is_empty()) || self.kind == ClaimKind::Passes)
         };
-        if self.rows.iter().filter_map(|name| table.rows.get(*name)).all(is_open) {
+        let mut meets_range = table.ranges.must_yield(&self.wants, self.kind, self.place);
+        table.ranges.visit_blockers(&mut table.rows, &self.wants, |_| meets_range = true);
+        let has_ranges = !self.wants.ranges.is_empty();
+        if !meets_range && self.rows.iter().filter_map(|name| table.rows.get(*name)).all(is_open) {
             if self.kind == ClaimKind::Locks {
                 for name in &self.rows {
                     table.rows.entry((*name).to_owned()).or_default().is_preparing = true;
                 }
                 self.is_preparing = true;
+                if has_ranges {
+                    self.list(table, self.wants.to_owned());
+                }
             }
             return Ok(Next::Go);
         }
-        let is_stuck = |held: &&mut Held| held.is_stuck();
-        let stuck =
-            |name: &&str| table.rows.get_mut(*name)?.held.iter_mut().find(is_stuck).map(Held::release);
-        if let Some(release) = self.rows.iter().find_map(stuck) {
+        let mut stuck = None;
+        self.visit_blockers(table, |held| {
+            stuck = stuck.take().or_else(|| held.is_stuck().then(|| held.release()))
+        });
+        if let Some(release) = stuck {
             self.leave_table(table);
+            // Slow ranges that overlap in time would otherwise keep the write out for ever.
+            let covered = self.wants.rows.iter().copied().filter(|(of, row)| table.ranges.covers(of, row));
+            let covered = Wants { rows: covered.collect(), ..Wants::default() };
+            if !covered.rows.is_empty() {
+                self.list(table, covered.to_owned());
+            }
             return Ok(Next::WaitAside(release));
         }
+        let wake = self.enqueue(table)?;
+        if !self.is_listed && (meets_range || has_ranges) {
+            self.list(table, self.wants.to_owned());
+        }
+        Ok(Next::Wait(wake))
+    }
+
+    fn list(&mut self, table: &mut Table, wants: Wants<String>) {
+        let (kind, is_preparing, wake) = (self.kind, self.is_preparing, self.wake.clone());
+        table.ranges.list(self.place, Listed { wants, kind, is_preparing, wake });
+        self.is_listed = true;
+    }
+
+    fn unlist(&mut self, table: &mut Table) {
+        if std::mem::take(&mut self.is_listed) {
+            table.ranges.unlist(self.place);
+        }
+    }
+
+    fn places(&self) -> usize {
+        self.rows.len() + self.wants.ranges.len()
+    }
+
+    fn enqueue(&mut self, table: &mut Table) -> Result<Arc<Notify>, Error> {
         if let Some(wake) = &self.wake {
             // A write that was called, but still waits for another row, keeps only its place.
             for name in &self.rows {
@@ -159,25 +235,26 @@ impl<'a> Claim<'a> {
                     table.change(name, |_| {});
                 }
             }
-            return Ok(Next::Wait(wake.clone()));
+            return Ok(wake.clone());
         }
-        if table.places + self.rows.len() > MAX_WAITING_ROWS {
+        if table.places + self.places() > MAX_WAITING_ROWS {
             return Err(Error::Busy("writes that wait for the rows of transactions".into()));
         }
-        table.places += self.rows.len();
+        table.places += self.places();
         let wake = self.wake.insert(Arc::default());
         for name in &self.rows {
             let waiter = Waiter { kind: self.kind, wake: wake.clone() };
             table.rows.entry((*name).to_owned()).or_default().queue.insert(self.place, waiter);
         }
-        Ok(Next::Wait(wake.clone()))
+        Ok(wake.clone())
     }
 
     fn leave_table(&mut self, table: &mut Table) {
+        self.unlist(table);
         let (was_queued, was_preparing) =
             (self.wake.take().is_some(), std::mem::take(&mut self.is_preparing));
         if was_queued {
-            table.places -= self.rows.len();
+            table.places -= self.places();
         }
         for name in self.rows.iter().filter(|_| was_queued || was_preparing) {
             table.change(name, |row| {

@@ -9,11 +9,12 @@ use futures_util::{
 };
 use quoring_api::{
     command::{
-        Action, Cell, Command, Condition, IdempotencyKey, KV_COLUMN, KV_TABLE, Query, QueryResult, Reply,
-        RowOp, Write, WriteResult,
+        Action, Cell, Command, Condition, IdempotencyKey, Query, QueryResult, Reply, RowOp, Write,
+        WriteResult,
     },
     error::Error,
     ids::GroupId,
+    lease::LEASE_TABLE,
     partitioner::{AnyPartitioner, folders},
 };
 use quoring_core::ring::map::ClusterMap;
@@ -78,9 +79,10 @@ pub(crate) async fn claim_key_in(
     key: IdempotencyKey,
     deadline: Instant,
 ) -> Result<(), WriteError> {
+    // No range has this table, so the claim never waits for a range intent of its own transaction.
     let op = RowOp {
-        table: KV_TABLE.into(),
-        action: Action::Get { column: KV_COLUMN.into() },
+        table: LEASE_TABLE.into(),
+        action: Action::Get { column: String::new() },
         condition: Condition::Always,
     };
     let write = Write { row: format!("{folder}{:032x}", key.key), ops: vec![op] };

@@ -8,6 +8,7 @@
 //! cursors and errors look to a client.
 
 pub mod batch;
+pub(crate) mod metered;
 pub mod names;
 pub mod scan;
 pub mod session;

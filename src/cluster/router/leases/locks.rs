@@ -116,8 +116,9 @@ pub async fn contend(
     let enrol = lease_op(LeaseOp::Enrol(Member::Lock(name.clone())));
     // The rows are in this order, as `lease/` sorts before `lock/`.
     let writes = by_row([is_alive(lease), (lease.row(), enrol), (layout::lock_row(name), lease_op(contend))]);
-    let run = |transaction| txn::run(shards.clone(), transaction, deadline);
-    let decision = run_with_room(shards, Transaction { writes, idempotency_key }, deadline, run).await?;
+    let run = |transaction| txn::run_extended(shards.clone(), transaction, deadline);
+    let decision =
+        run_with_room(shards, Transaction { writes, idempotency_key }.into(), deadline, run).await?.rows;
     Ok(match &decision.results[..] {
         [WriteResult::Failed { .. }, _] => Standing::Ended,
         // The first failure ends a transaction, so the lease may not have been checked.

@@ -29,7 +29,7 @@ use crate::cluster::{
         across::{
             Shards,
             batch::WriteError,
-            txn::{self, Decision, Participants, Transaction},
+            txn::{self, ExtendedDecision, ExtendedTransaction, Participants, Transaction},
         },
         requests::Target,
     },
@@ -215,14 +215,14 @@ async fn make_room(
 
 /// Runs a transaction, and again while a lease is full and may have stale members. A lease counts as full
 /// only after a search has found none.
-pub(crate) async fn run_with_room<F: Future<Output = Result<Decision, WriteError>>>(
+pub(crate) async fn run_with_room<F: Future<Output = Result<ExtendedDecision, WriteError>>>(
     shards: &impl Participants,
-    transaction: Transaction,
+    transaction: ExtendedTransaction,
     deadline: Instant,
-    run: impl Fn(Transaction) -> F,
-) -> Result<Decision, WriteError> {
+    run: impl Fn(ExtendedTransaction) -> F,
+) -> Result<ExtendedDecision, WriteError> {
     let enrols = |op: &RowOp| matches!(&op.action, Action::Lease(op) if matches!(**op, LeaseOp::Enrol(_)));
-    if !transaction.writes.iter().any(|write| write.ops.iter().any(enrols)) {
+    if !transaction.rows.writes.iter().any(|write| write.ops.iter().any(enrols)) {
         return run(transaction).await;
     }
     let is_full = |(write, result): &(&Write, &WriteResult)| match result {
@@ -233,7 +233,7 @@ pub(crate) async fn run_with_room<F: Future<Output = Result<Decision, WriteError
     let mut may_have_stale = true;
     loop {
         let decision = run(transaction.clone()).await?;
-        let full = transaction.writes.iter().zip(&decision.results).filter(is_full);
+        let full = transaction.rows.writes.iter().zip(&decision.rows.results).filter(is_full);
         let full: Vec<String> =
             full.filter_map(|(write, _)| Some(write.row.strip_prefix(LEASE_ROWS)?.into())).collect();
         if full.is_empty() || !may_have_stale {

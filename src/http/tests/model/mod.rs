@@ -259,7 +259,9 @@ impl Model {
                 return Ok(Some((reply, None)));
             }
             let positions: Vec<_> = command.writes.iter().map(|write| state.position(&write.row)).collect();
-            let reply = state.propose(&positions, Proposal::Command(command.clone()))?;
+            let reply =
+                state.propose(&positions, AnyProposal::Released(Proposal::Command(command.clone())))?;
+            let reply = (reply.0.into_released().unwrap(), reply.1);
             Ok((reply.0 != Reply::Locked).then_some(reply))
         };
         self.when_unlocked(deadline, attempt).await.inspect(|_| self.2.changed.notify_waiters())
@@ -297,15 +299,17 @@ impl Model {
     pub(crate) async fn propose_step(
         &self,
         step: Step,
+        extension: shard::ranges::Extension,
         deadline: Instant,
-    ) -> Result<(Reply, Option<Covered>), Error> {
+    ) -> Result<(additions::AnyReply, Option<Covered>), Error> {
         let may_wait = !matches!(step, Step::Prepare { age_ms: None, .. });
         let attempt = |state: &mut State| {
             // The other steps come in the background, at any time.
             state.proposals += usize::from(!step.is_repeatable());
-            let (first, last) = step.span(|row| state.position(row));
-            let reply = state.propose(&[first, last], Proposal::Step(step.clone()))?;
-            Ok((reply.0 != Reply::Locked || !may_wait).then_some(reply))
+            let (first, last) = extension.span(&step, state.real.as_ref().unwrap().partitioner());
+            let reply =
+                state.propose(&[first, last], additions::step_proposal(step.clone(), extension.clone()))?;
+            Ok((reply.0.released() != Ok(&Reply::Locked) || !may_wait).then_some(reply))
         };
         self.when_unlocked(deadline, attempt).await.inspect(|_| {
             self.2.stepped.notify_waiters();
@@ -320,6 +324,21 @@ impl Model {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<(QueryResponse<additions::AnyResult>, Option<Covered>), Error> {
+        if let (Err(_), Target::Shard(group, key_range)) = (query.released(), target) {
+            self.begin().await;
+            let mut state = self.0.lock();
+            state.check_fault(group)?;
+            // An added query goes by the shard's time, which its leader would commit first.
+            state.apply(group, Proposal::Command(Command { writes: Vec::new(), idempotency_key: None }));
+            let reading =
+                additions::read(&state.groups[&group], state.shard(group), key_range, &query, state.now);
+            let additions::AnyReading { result, version, is_settled, .. } =
+                reading.unwrap().ok_or_else(|| state.wrong_shard())?;
+            return Ok((
+                QueryResponse { result, as_of: None },
+                Some(Covered { key_range, version, is_settled }),
+            ));
+        }
         let query = query.into_released().unwrap();
         let is_stale = consistency == Consistency::Stale;
         let attempt = |state: &mut State| {
@@ -445,11 +464,11 @@ impl State {
     fn propose(
         &mut self,
         positions: &[Position],
-        proposal: Proposal,
-    ) -> Result<(Reply, Option<Covered>), Error> {
+        proposal: AnyProposal,
+    ) -> Result<(additions::AnyReply, Option<Covered>), Error> {
         let (group, key_range) = self.shard_at(positions)?;
         self.check_fault(group)?;
-        let reply = self.apply(group, proposal);
+        let reply = self.apply_any(group, proposal);
         let version = shard::last_version(&self.groups[&group], self.shard(group)).unwrap();
         Ok((reply, Some(Covered { key_range, version, is_settled: true })))
     }

@@ -43,11 +43,7 @@ impl<V: View + ?Sized> Walk<'_, V> {
     fn range(&mut self, mut range: NameRange) -> Result<(), Fatal> {
         let (reader, scan) = (self.page.reader, self.page.scan);
         loop {
-            let from = keys::names_from(reader.group, &scan.table, &range.from);
-            let to = match &range.to {
-                Some(to) => keys::names_from(reader.group, &scan.table, to),
-                None => keys::names_after_table(reader.group, &scan.table),
-            };
+            let (from, to) = keys::names_in(reader.group, &scan.table, &range);
             try_scan(reader.view, (&from, &to), scan.reverse, |key, bytes| self.visit(key, bytes))?;
             self.end_row()?;
             let reached = self.passed.take().and_then(|passed| passed.into_end(scan.reverse));

@@ -82,7 +82,7 @@ impl<'a, V: View + ?Sized> Page<'a, V> {
         met.cells += 1;
         if met.is_selected && self.scan.column.as_deref().is_none_or(|only| only == column) {
             let (header, _) = cell::read(bytes)?;
-            if self.reader.is_live_in(&met.row, &header)? {
+            if self.reader.is_live_in(&self.scan.table, &met.row, &header)? {
                 met.is_live = true;
                 if let Some(headers) = &mut met.headers {
                     headers.push((column.to_owned(), cell::build(&header, Bytes::new())));
@@ -161,7 +161,7 @@ impl<'a, V: View + ?Sized> Page<'a, V> {
         let mut visit = |column: &str, bytes: &[u8]| {
             cells += 1;
             let (header, value) = cell::read(bytes)?;
-            if reader.is_live_in(&met.row, &header)? {
+            if reader.is_live_in(table, &met.row, &header)? {
                 let value = if values { Bytes::copy_from_slice(value) } else { Bytes::new() };
                 size_bytes += column.len() + value.len();
                 columns.push((column.to_owned(), cell::build(&header, value)));

@@ -7,31 +7,65 @@
 //! That takes too long for a transaction over hundreds of shards, whose first locks would be settled. Its
 //! prepares therefore wait several at a time, and are *urgent*: the leaders break a cycle by settling the
 //! younger transaction, as in wound-wait.
+//!
+//! A range over many shards would often form such cycles with others of its kind. It therefore locks
+//! *exclusively*, and waits for its first shard alone, so that equal ranges take turns there.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
-use futures_util::{FutureExt as _, future::join_all};
+use futures_util::{
+    FutureExt as _,
+    future::{Either, join_all, select},
+};
 use quoring_api::{
     command::{IdempotencyKey, Reply, WriteResult},
     error::{Error, Outcome},
+    ids::Position,
     transaction::{Evaluated, Others, Size, Step, StepReply, TxnId},
 };
-use quoring_core::shard::txn::{is_applied, is_failed_condition, skip_applied};
+use quoring_core::{
+    additions::{AddedReply, AnyReply},
+    shard::{
+        ranges::{Extension, Found},
+        txn::{is_applied, is_failed_condition},
+    },
+};
 use raft_store::random;
 use tokio::{
     sync::OwnedSemaphorePermit,
-    time::{Instant, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 
 use super::{
-    finish::{self, Ending},
-    participants::{Decision, Part, Participants, Rows, may_change},
+    finish::{self, Ending, Locked},
+    participants::{ExtendedDecision, KeyClaim, Part, Participants, Rows, may_change},
 };
 use crate::cluster::{
     replica::waiting::URGENT_AGE_MS,
     router::across::{MAX_PARALLEL_SHARDS, batch::WriteError},
     rpc::shard::{Covered, UNEXPECTED_REPLY},
 };
+
+/// The rounds in which a range over many shards is prepared, after its first shard.
+const WIDE_RANGE_ROUNDS: usize = 4;
+
+/// How long an attempt keeps its locks while it waits for the claim of its key, whose shard may be down.
+const CLAIM_PATIENCE: Duration = Duration::from_millis(250);
+
+/// A shard's reply to a step, the outcome of its ranges, and what both cover.
+type Answer = (Reply, Found, Option<Covered>);
+
+/// How a `Prepare` meets locks.
+#[derive(Clone, Copy)]
+struct Manner {
+    waits: bool,
+    is_urgent: bool,
+    is_exclusive: bool,
+}
 
 /// The reason why an attempt has no decision.
 pub(super) enum Failure {
@@ -67,8 +101,8 @@ pub(super) struct Attempt<'a, S> {
     results: Vec<WriteResult>,
     size: Size,
     covered: Vec<Covered>,
-    /// The rows that may be locked.
-    locked: Vec<String>,
+    found: Found,
+    locked: Locked,
     ending: Ending,
 }
 
@@ -81,11 +115,23 @@ impl<'a, S: Participants> Attempt<'a, S> {
         deadline: Instant,
     ) -> Self {
         let stamp = shards.transactions().next_stamp(shards.clock().now().0);
-        let id =
-            TxnId { home: rows.positions.last().copied().unwrap_or_default(), stamp, nonce: random::value() };
-        let (results, size, covered, locked) = Default::default();
+        let id = TxnId { home: rows.home, stamp, nonce: random::value() };
+        let (results, size, covered, found, locked) = Default::default();
         let ending = Ending::Aborted;
-        Self { shards, rows, idempotency_key, began, deadline, id, results, size, covered, locked, ending }
+        Self {
+            shards,
+            rows,
+            idempotency_key,
+            began,
+            deadline,
+            id,
+            results,
+            size,
+            covered,
+            found,
+            locked,
+            ending,
+        }
     }
 
     /// Runs the attempt, and leaves the release of its locks to a task, which keeps the permit. It waits for
@@ -93,11 +139,13 @@ impl<'a, S: Participants> Attempt<'a, S> {
     pub(super) async fn run(
         mut self,
         parts: &[Part],
+        preview: Result<Found, Error>,
+        claim: Option<KeyClaim>,
         rounds: Option<usize>,
         permit: &Arc<OwnedSemaphorePermit>,
-    ) -> Result<Decision, Failure> {
-        let decision = self.decide(parts, rounds).await;
-        if !self.locked.is_empty() {
+    ) -> Result<ExtendedDecision, Failure> {
+        let decision = self.decide(parts, preview, claim, rounds).await;
+        if !self.locked.rows.is_empty() || !self.locked.arcs.is_empty() {
             let work = finish::finish(self.shards.clone(), self.id, self.locked, self.ending, permit.clone());
             match decision {
                 // The next attempt prepares in parallel again, and must not meet the locks of this one.
@@ -108,106 +156,171 @@ impl<'a, S: Participants> Attempt<'a, S> {
         decision
     }
 
-    async fn decide(&mut self, parts: &[Part], rounds: Option<usize>) -> Result<Decision, Failure> {
-        let (home, others) = parts.split_last().expect("a transaction has a row");
-        let waits = rounds.is_some() || others.len() == 1;
-        let width = rounds.map_or(MAX_PARALLEL_SHARDS, |rounds| others.len().div_ceil(rounds).max(1));
+    async fn decide(
+        &mut self,
+        parts: &[Part],
+        preview: Result<Found, Error>,
+        claim: Option<KeyClaim>,
+        rounds: Option<usize>,
+    ) -> Result<ExtendedDecision, Failure> {
+        let (home, others) = parts.split_last().expect("a transaction has a home");
         self.results = vec![WriteResult::Skipped; home.rows.start];
-        for parts in others.chunks(width) {
-            let replies = join_all(parts.iter().map(|part| self.prepare(part, waits, parts.len() > 1))).await;
+        let prepared = beside(claim.clone(), pin!(self.prepare_all(others, preview, rounds))).await;
+        // No idempotency record keeps these two outcomes, but the home may have one from before.
+        if (matches!(prepared, Err(Failure::Final(_))) || self.found == Found::TooLarge)
+            && let Some(first) = self.look_up(others).await
+        {
+            return first;
+        }
+        prepared?;
+        let is_failed =
+            matches!(self.found, Found::Failed(_)) || self.results.iter().any(is_failed_condition);
+        let needs_home = if is_failed { self.idempotency_key.is_some() } else { self.found.is_accepted() };
+        if !needs_home {
+            return Ok(self.decision(vec![WriteResult::Skipped; home.rows.len()]));
+        }
+        if let Some(claim) = claim {
+            timeout(CLAIM_PATIENCE, claim).await.map_err(|_| Failure::Conflict)?.map_err(Failure::Final)?;
+        }
+        self.commit(home, others).await
+    }
+
+    async fn prepare_all(
+        &mut self,
+        others: &[Part],
+        preview: Result<Found, Error>,
+        rounds: Option<usize>,
+    ) -> Result<(), Failure> {
+        self.found = preview?;
+        let is_wide = !self.rows.ranges.is_empty() && others.len() > MAX_PARALLEL_SHARDS;
+        let waits = rounds.is_some() || others.len() == 1 || is_wide;
+        let width = match rounds {
+            _ if is_wide => others.len().div_ceil(WIDE_RANGE_ROUNDS).max(MAX_PARALLEL_SHARDS),
+            Some(rounds) => others.len().div_ceil(rounds).max(1),
+            None => MAX_PARALLEL_SHARDS,
+        };
+        let (first, rest) = others.split_at(is_wide.into());
+        for parts in first.chunks(1).chain(rest.chunks(width)) {
+            if !self.found.is_accepted() {
+                break;
+            }
+            let manner = Manner { waits, is_urgent: waits && parts.len() > 1, is_exclusive: is_wide };
+            let replies = join_all(parts.iter().map(|part| self.prepare(part, manner))).await;
             // Every reply is noted before any failure counts, so that all locks are released.
             let noted: Vec<_> =
                 parts.iter().zip(replies).map(|(part, reply)| self.note(part, reply)).collect();
             if self.results.iter().any(is_failed_condition) {
+                self.found = Found::default();
                 break;
             }
-            match noted.into_iter().collect() {
-                Err(failure @ Failure::Final(_)) => {
-                    return self.look_up(others).await.unwrap_or(Err(failure));
-                }
-                noted => noted?,
-            }
+            noted.into_iter().collect::<Result<(), _>>()?;
         }
-        if self.idempotency_key.is_none() && self.results.iter().any(is_failed_condition) {
-            return Ok(self.decision(vec![WriteResult::Skipped; home.rows.len()]));
-        }
-        self.commit(home, others).await
+        Ok(())
     }
 
     async fn prepare(
         &self,
         part: &Part,
-        waits: bool,
-        is_urgent: bool,
-    ) -> Result<(Reply, Option<Covered>), Error> {
+        Manner { waits, is_urgent, is_exclusive }: Manner,
+    ) -> Result<Answer, Error> {
+        // While a wide range waits for its first shard, its digest often becomes outdated. A new preview
+        // finds that out without locking all shards.
+        let persists = waits && !(is_exclusive && self.covered.is_empty());
         loop {
-            let age_ms = u32::try_from(self.began.elapsed().as_millis()).ok().filter(|_| !is_urgent);
-            let age_ms = waits.then_some(age_ms.unwrap_or(URGENT_AGE_MS));
-            let writes = self.rows.writes[part.rows.clone()].to_vec();
-            match self.shards.step(Step::Prepare { id: self.id, writes, age_ms }, self.deadline).await? {
-                (Reply::Locked, _) if waits && Instant::now() < self.deadline => {}
+            let mut extension = self.rows.extension(part);
+            let mut age_ms = u32::try_from(self.began.elapsed().as_millis()).unwrap_or(URGENT_AGE_MS);
+            if part.arc.is_some() {
+                (extension.is_urgent, extension.is_exclusive) = (is_urgent, is_exclusive);
+            } else if is_urgent {
+                age_ms = URGENT_AGE_MS;
+            }
+            let (writes, age_ms) = (self.rows.writes[part.rows.clone()].to_vec(), waits.then_some(age_ms));
+            match self.step(Step::Prepare { id: self.id, writes, age_ms }, extension).await? {
+                (Reply::Locked, ..) if persists && Instant::now() < self.deadline => {}
                 reply => return Ok(reply),
             }
         }
     }
 
+    async fn step(&self, step: Step, extension: Extension) -> Result<Answer, Error> {
+        match self.shards.extended_step(step, extension, self.deadline).await? {
+            (AnyReply::Released(reply), covered) => Ok((reply, Found::default(), covered)),
+            (AnyReply::Added(AddedReply::Step(reply, found)), covered) => {
+                Ok((Reply::Step(reply), found, covered))
+            }
+            _ => Err(Error::Unknown(UNEXPECTED_REPLY.into())),
+        }
+    }
+
     /// Takes the reply to a `Prepare`.
-    fn note(&mut self, part: &Part, reply: Result<(Reply, Option<Covered>), Error>) -> Result<(), Failure> {
+    fn note(&mut self, part: &Part, reply: Result<Answer, Error>) -> Result<(), Failure> {
         let (may_be_locked, noted) = match reply {
-            Ok((Reply::Step(StepReply::Prepared(Evaluated { results, size })), covered))
+            Ok((Reply::Step(StepReply::Prepared(Evaluated { results, size })), found, covered))
                 if results.len() == part.rows.len() =>
             {
-                let is_locked = !results.iter().any(is_failed_condition);
+                let is_locked = found.is_accepted() && !results.iter().any(is_failed_condition);
+                self.found.add(found, &self.rows.ranges, self.rows.is_previewed);
                 self.results.splice(part.rows.clone(), results);
                 self.covered.extend(covered);
                 self.size = self.size.plus(size);
-                // This frees the values at once. The home learns the size, and gives the reason.
+                // This frees the values at once. The home may have no row by which it could give the reason.
                 if self.size.is_too_large() {
-                    skip_applied(&mut self.results);
+                    let applied = self.results.iter_mut().filter(|result| is_applied(result));
+                    applied.for_each(|result| *result = WriteResult::TooLarge);
                 }
                 (is_locked, Ok(()))
             }
-            Ok((Reply::Locked, _)) => (false, Err(Failure::Conflict)),
-            Ok((Reply::Step(StepReply::Full), _)) => {
-                (false, Err(Error::Busy("rows that transactions have locked in a shard".into()).into()))
-            }
+            Ok((Reply::Locked, ..)) => (false, Err(Failure::Conflict)),
+            Ok((Reply::Step(StepReply::Full), ..)) => (
+                false,
+                Err(Error::Busy("rows and ranges that transactions have locked in a shard".into()).into()),
+            ),
             Ok(_) => (true, Err(Error::Unavailable(UNEXPECTED_REPLY.into()).into())),
             Err(error) => (error.outcome() == Outcome::Unknown, Err(error.into())),
         };
         if may_be_locked {
-            self.locked.extend(self.rows.writes[part.rows.clone()].iter().map(|write| write.row.clone()));
+            self.locked.arcs.extend(part.arc);
+            self.locked
+                .rows
+                .extend(self.rows.writes[part.rows.clone()].iter().map(|write| write.row.clone()));
         }
         noted
     }
 
-    async fn commit(&mut self, home: &Part, other_parts: &[Part]) -> Result<Decision, Failure> {
+    async fn commit(&mut self, home: &Part, other_parts: &[Part]) -> Result<ExtendedDecision, Failure> {
         let (other_writes, writes) = self.rows.writes.split_at(home.rows.start);
-        let may_commit = self.results.iter().all(is_applied);
+        let may_commit = self.found.is_accepted() && self.results.iter().all(is_applied);
         let changed = other_writes.iter().filter(|write| may_commit && may_change(write));
         let changed_rows: Vec<String> = changed.map(|write| write.row.clone()).collect();
         let (has_record, is_keyed) = (!changed_rows.is_empty(), self.idempotency_key.is_some());
         let results = self.results.iter().filter(|result| is_keyed || !is_applied(result)).cloned().collect();
-        let others = Others { is_locked: !other_writes.is_empty(), changed_rows, results, size: self.size };
+        let others = Others { is_locked: !other_parts.is_empty(), changed_rows, results, size: self.size };
         let idempotency_key = self.idempotency_key.cloned();
         let step = Step::Commit { id: self.id, writes: writes.to_vec(), others, idempotency_key };
+        let mut extension = self.rows.extension(home);
+        extension.found = std::mem::take(&mut self.found);
 
-        let error = match self.shards.step(step, self.deadline).await {
-            Ok((Reply::Step(StepReply::Decided(results)), covered)) if results.len() == writes.len() => {
-                if has_record && results.iter().all(is_applied) {
+        let error = match self.step(step, extension).await {
+            Ok((Reply::Step(StepReply::Decided(results)), found, covered))
+                if results.len() == writes.len() =>
+            {
+                self.found = found;
+                self.covered.extend(covered);
+                let decision = self.decision(results);
+                if has_record && decision.is_applied() {
                     self.ending = Ending::Committed;
                 }
-                self.covered.extend(covered);
-                return Ok(self.decision(results));
+                return Ok(decision);
             }
-            Ok((Reply::Step(StepReply::Repeated(results)), covered)) => {
-                return Ok(self.repeat(other_parts, results, covered));
+            Ok((Reply::Step(StepReply::Repeated(results)), found, covered)) => {
+                return Ok(self.repeat(other_parts, results, found, covered));
             }
-            Ok((Reply::Step(StepReply::Outdated(mark)), _)) => {
+            Ok((Reply::Step(StepReply::Outdated(mark)), ..)) => {
                 self.shards.transactions().last_stamp.fetch_max(mark, Ordering::Relaxed);
                 return Err(Failure::Outdated);
             }
-            Ok((Reply::Locked, _)) => return Err(Failure::Conflict),
-            Ok((Reply::KeyReused, _)) => return Err(Failure::Final(WriteError::KeyReused)),
+            Ok((Reply::Locked, ..)) => return Err(Failure::Conflict),
+            Ok((Reply::KeyReused, ..)) => return Err(Failure::Final(WriteError::KeyReused)),
             Ok(_) => Error::Unknown(UNEXPECTED_REPLY.into()),
             Err(error) => error,
         };
@@ -226,45 +339,65 @@ impl<'a, S: Participants> Attempt<'a, S> {
     }
 
     /// Returns the answer that the home remembers. A repeat gets it even if another shard is full by now.
-    async fn look_up(&mut self, other_parts: &[Part]) -> Option<Result<Decision, Failure>> {
+    async fn look_up(&mut self, other_parts: &[Part]) -> Option<Result<ExtendedDecision, Failure>> {
         let idempotency_key = Some(self.idempotency_key?.clone());
         // A `Commit` without rows changes and records nothing.
         let step =
             Step::Commit { id: self.id, writes: Vec::new(), others: Others::default(), idempotency_key };
-        match self.shards.step(step, self.deadline).await {
-            Ok((Reply::Step(StepReply::Repeated(results)), covered)) => {
-                Some(Ok(self.repeat(other_parts, results, covered)))
+        // Only the reply to a step with ranges has their outcome. As these are unread, nothing is decided.
+        let mut extension = Extension::default();
+        if !self.rows.ranges.is_empty() {
+            extension.found = Found::Unread(Vec::new());
+        }
+        match self.step(step, extension).await {
+            Ok((Reply::Step(StepReply::Repeated(results)), found, covered)) => {
+                Some(Ok(self.repeat(other_parts, results, found, covered)))
             }
-            Ok((Reply::KeyReused, _)) => Some(Err(Failure::Final(WriteError::KeyReused))),
+            Ok((Reply::KeyReused, ..)) => Some(Err(Failure::Final(WriteError::KeyReused))),
             _ => None,
         }
     }
 
     /// Returns the decision of an earlier request. This attempt may not have reached all shards, but a
     /// session must cover them.
-    fn repeat(&mut self, other_parts: &[Part], results: Vec<WriteResult>, home: Option<Covered>) -> Decision {
-        self.covered.extend(other_parts.iter().map(|part| covered_by(part, &results)).chain(home));
-        Decision { results, covered: std::mem::take(&mut self.covered) }
+    fn repeat(
+        &mut self,
+        other_parts: &[Part],
+        results: Vec<WriteResult>,
+        found: Found,
+        home: Option<Covered>,
+    ) -> ExtendedDecision {
+        self.covered.extend(other_parts.iter().map(|part| covered_by(part, &results, &found)).chain(home));
+        ExtendedDecision::new(results, std::mem::take(&mut self.covered), found)
     }
 
     /// Joins the results of the home's rows to those of the others.
-    fn decision(&mut self, of_home: Vec<WriteResult>) -> Decision {
+    fn decision(&mut self, of_home: Vec<WriteResult>) -> ExtendedDecision {
         let mut results = std::mem::take(&mut self.results);
         results.extend(of_home);
-        if !results.iter().all(is_applied) {
-            skip_applied(&mut results);
-        }
-        Decision { results, covered: std::mem::take(&mut self.covered) }
+        ExtendedDecision::new(results, std::mem::take(&mut self.covered), std::mem::take(&mut self.found))
     }
 }
 
-/// Returns what the results of a shard's rows prove about its version counter.
-fn covered_by(part: &Part, results: &[WriteResult]) -> Covered {
+/// Does some work, and lets the claim of a key go on meanwhile.
+pub(super) async fn beside<T>(claim: Option<KeyClaim>, work: impl Future<Output = T> + Unpin) -> T {
+    let Some(claim) = claim else { return work.await };
+    match select(claim, work).await {
+        Either::Left((_, work)) => work.await,
+        Either::Right((done, _)) => done,
+    }
+}
+
+/// Returns what the results of a shard's rows and ranges prove about its version counter.
+fn covered_by(part: &Part, results: &[WriteResult], found: &Found) -> Covered {
     let version_of = |result: &WriteResult| match result {
         WriteResult::Applied { version, .. } => Some(*version),
         WriteResult::Failed { current, .. } => *current,
         _ => None,
     };
     let version = results.get(part.rows.clone()).unwrap_or_default().iter().filter_map(version_of).max();
+    let lists = if let Found::Rows(lists) = found { &lists[..] } else { &[] };
+    let listed = lists.iter().flatten().filter(|row| part.key_range.contains(Position(row.position)));
+    let version = listed.flat_map(|row| &row.columns).map(|(_, cell)| cell.version).max().max(version);
     Covered { key_range: part.key_range, version: version.unwrap_or(0), is_settled: true }
 }

@@ -7,8 +7,12 @@ use futures_util::{StreamExt as _, stream};
 use quoring_api::{
     command::Reply,
     error::Error,
-    ids::Position,
+    ids::{KeyRange, Position},
     transaction::{Step, StepReply, TxnId},
+};
+use quoring_core::{
+    additions::{AddedReply, AnyReply},
+    shard::ranges::Extension,
 };
 use tokio::{
     sync::OwnedSemaphorePermit,
@@ -17,15 +21,15 @@ use tokio::{
 
 use super::participants::{Part, Participants, divide};
 use crate::{
-    cluster::{
-        router::across::shards::{MAX_MAP_RETRIES, MAX_PARALLEL_SHARDS},
-        rpc::shard::UNEXPECTED_REPLY,
-    },
+    cluster::{router::across::shards::MAX_MAP_RETRIES, rpc::shard::UNEXPECTED_REPLY},
     runtime::metrics::TRANSACTIONS_SETTLED_TOTAL,
 };
 
 /// Time limit for each step.
 const FINISH_STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The most shards that get such a step at once. The replies are tiny, and writers wait for them.
+const MAX_PARALLEL_STEPS: usize = 64;
 
 /// For how long finished transactions are collected, so that one step forgets many.
 const FORGET_DELAY: Duration = Duration::from_millis(100);
@@ -40,48 +44,65 @@ pub(super) enum Ending {
     Unknown,
 }
 
-/// Ends an attempt that has locked these rows.
+/// What an attempt may have locked.
+#[derive(Default)]
+pub(crate) struct Locked {
+    pub(crate) rows: Vec<String>,
+    /// The arcs of its range intents.
+    pub(crate) arcs: Vec<KeyRange>,
+}
+
+/// Ends an attempt.
 pub(super) async fn finish(
     shards: impl Participants,
     id: TxnId,
-    rows: Vec<String>,
+    locked: Locked,
     ending: Ending,
     _permit: Arc<OwnedSemaphorePermit>,
 ) {
     let finished = match ending {
-        Ending::Unknown => settle(&shards, id, rows).await,
-        known => conclude(&shards, id, rows, known == Ending::Committed).await,
+        Ending::Unknown => settle_locked(&shards, id, locked).await,
+        known => conclude(&shards, id, locked, known == Ending::Committed).await,
     };
     if let Err(error) = finished {
         tracing::debug!(%error, "finish a transaction");
     }
 }
 
-/// Has the home decide an attempt that has locked these rows, and ends it. A committed one is ended in all
-/// its shards.
+/// Has the home decide an attempt that has locked these rows, and ends it.
+pub async fn settle(shards: &impl Participants, id: TxnId, rows: Vec<String>) -> Result<(), Error> {
+    settle_locked(shards, id, Locked { rows, arcs: Vec::new() }).await
+}
+
+/// Has the home decide an attempt, and ends it. The changes of a committed one are resolved in all its
+/// shards.
 ///
 /// The home's own leader asks by a step, too: only an answer that has passed the holds may lead to a
 /// `Resolve`, or a backup could have the resolved rows without the commit.
-pub async fn settle(shards: &impl Participants, id: TxnId, mut rows: Vec<String>) -> Result<(), Error> {
+pub(crate) async fn settle_locked(
+    shards: &impl Participants,
+    id: TxnId,
+    mut locked: Locked,
+) -> Result<(), Error> {
     let (reply, _) = shards.step(Step::Settle(id), Instant::now() + FINISH_STEP_TIMEOUT).await?;
     let Reply::Step(StepReply::Settled(record)) = reply else { return Err(unexpected()) };
     let is_committed = record.is_some();
     let outcome = if is_committed { "committed" } else { "aborted" };
     metrics::counter!(TRANSACTIONS_SETTLED_TOTAL, "outcome" => outcome).increment(1);
-    rows.extend(record.into_iter().flatten());
-    conclude(shards, id, rows, is_committed).await
+    locked.rows.extend(record.into_iter().flatten());
+    conclude(shards, id, locked, is_committed).await
 }
 
-/// Resolves rows. Those of a committed attempt must include all that its record lists.
+/// Resolves rows and ranges. The rows of a committed attempt must include all that its record lists.
 async fn conclude(
     shards: &impl Participants,
     id: TxnId,
-    rows: Vec<String>,
+    Locked { rows, arcs }: Locked,
     is_committed: bool,
 ) -> Result<(), Error> {
     let partitioner = shards.require_map()?.partitioner();
     let rows = rows.into_iter().map(|row| (partitioner.position(&row), row)).collect();
-    send_to_all(shards, rows, |rows| Step::Resolve { id, rows, is_committed }).await?;
+    send_to_all(shards, rows, arcs, |rows| Step::Resolve { id, rows, is_committed }).await?;
     if !is_committed {
         return Ok(());
     }
@@ -95,37 +116,46 @@ async fn conclude(
     }
     sleep(FORGET_DELAY).await;
     let finished = std::mem::take(&mut *shards.transactions().finished.lock());
-    send_to_all(shards, finished.into_iter().map(|id| (id.home, id)).collect(), Step::Forget).await
+    send_to_all(shards, finished.into_iter().map(|id| (id.home, id)).collect(), Vec::new(), Step::Forget)
+        .await
 }
 
-/// Sends each shard a step with its items. Succeeds only if every item has reached the shard that has its
-/// position, however the shards have changed meanwhile.
+/// Sends each shard a step with its items and its part of the arcs. Succeeds only if all have reached their
+/// shards, however the shards have changed meanwhile.
 async fn send_to_all<T: Clone + Ord + Send + Sync>(
     shards: &impl Participants,
     mut pending: Vec<(Position, T)>,
+    mut arcs: Vec<KeyRange>,
     step: impl Fn(Vec<T>) -> Step + Sync,
 ) -> Result<(), Error> {
     let mut result = Ok(());
     for map_retries in 0.. {
-        if pending.is_empty() {
+        if pending.is_empty() && arcs.is_empty() {
             break;
         }
         pending.sort_unstable();
         pending.dedup();
         let (positions, items): (Vec<_>, Vec<_>) = std::mem::take(&mut pending).into_iter().unzip();
-        let send = |Part { rows, .. }| {
-            let sent = shards.step(step(items[rows.clone()].to_vec()), Instant::now() + FINISH_STEP_TIMEOUT);
-            async move { (rows, sent.await) }
+        let send = |Part { rows, arc, .. }| {
+            let (step, mut extension) = (step(items[rows.clone()].to_vec()), Extension::default());
+            extension.arc = arc;
+            let sent = shards.extended_step(step, extension, Instant::now() + FINISH_STEP_TIMEOUT);
+            async move { (rows, arc, sent.await) }
         };
-        let mut replies =
-            stream::iter(divide(shards, &positions)?).map(send).buffer_unordered(MAX_PARALLEL_SHARDS);
-        while let Some((rows, reply)) = replies.next().await {
+        let parts = divide(&*shards.require_map()?, &positions, std::mem::take(&mut arcs))?;
+        let mut replies = stream::iter(parts).map(send).buffer_unordered(MAX_PARALLEL_STEPS);
+        while let Some((rows, arc, reply)) = replies.next().await {
             match reply {
-                Ok((Reply::Step(StepReply::Done), _)) => {}
+                Ok((
+                    AnyReply::Released(Reply::Step(StepReply::Done))
+                    | AnyReply::Added(AddedReply::Step(StepReply::Done, _)),
+                    _,
+                )) => {}
                 Ok(_) => result = Err(unexpected()),
                 // A step whose first try had an unknown outcome hides this error. It is settled later.
                 Err(Error::WrongShard { .. }) if map_retries < MAX_MAP_RETRIES => {
                     pending.extend(rows.map(|index| (positions[index], items[index].clone())));
+                    arcs.extend(arc);
                 }
                 Err(error) => result = Err(error),
             }

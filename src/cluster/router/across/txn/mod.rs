@@ -6,36 +6,48 @@
 mod attempt;
 mod finish;
 mod participants;
+mod preview;
 mod snapshot;
 #[cfg(test)]
 mod tests;
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use quoring_api::{
-    command::{IdempotencyKey, Write},
+    command::{IdempotencyKey, Write, WriteResult},
     error::{Attempts, Error, Outcome},
 };
-use quoring_core::shard::txn::{is_applied, is_remembered};
+use quoring_core::shard::{
+    ranges::{Found, Range},
+    txn::is_final,
+};
 use tokio::{
     sync::OwnedSemaphorePermit,
     time::{Instant, sleep},
 };
 
 use self::{
-    attempt::{Attempt, Failure},
-    participants::{Rows, comes_last, divide, may_change},
+    attempt::{Attempt, Failure, beside},
+    participants::{Rows, may_change},
+    preview::Previews,
 };
 pub use self::{
     finish::settle,
-    participants::{Decision, Participants},
+    participants::{Decision, ExtendedDecision, Participants},
+};
+pub(crate) use self::{
+    finish::{Locked, settle_locked},
+    participants::{KeyClaim, released_reply},
 };
 use super::batch::WriteError;
 pub use crate::cluster::router::transactions::Transactions;
 use crate::{
     cluster::replica::waiting::stayed_busy,
-    runtime::metrics::{TRANSACTION_RETRIES_TOTAL, TRANSACTIONS_TOTAL},
+    runtime::{
+        memory::MemoryBudget,
+        metrics::{TRANSACTION_RETRIES_TOTAL, TRANSACTIONS_TOTAL},
+    },
 };
 
 /// The pause before a further attempt, times the number of attempts so far. The first retry is at once.
@@ -44,6 +56,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(5);
 /// The most rounds in which an attempt waits for its locks. It has to commit before its first lock is
 /// settled.
 const MAX_WAITING_ROUNDS: usize = 24;
+
+/// The previews after which a transaction that only reads locks its ranges instead.
+const MAX_SNAPSHOT_PREVIEWS: usize = 3;
 
 /// A transaction.
 #[derive(Debug, Clone)]
@@ -54,13 +69,41 @@ pub struct Transaction {
     pub idempotency_key: Option<IdempotencyKey>,
 }
 
-/// Runs a transaction. If the caller drops the future, the transaction still runs to its end: otherwise every
-/// impatient client would leave rows locked until they are settled.
+/// A transaction that may have ranges.
+#[derive(Clone)]
+pub struct ExtendedTransaction {
+    pub rows: Transaction,
+    pub ranges: Vec<Range>,
+    /// The puts that keep the expiries of their cells: each one's row, and its index in that row's write.
+    pub(crate) kept_ttls: Vec<(String, u32)>,
+    /// It runs beside the prepares, and has to pass before the home decides.
+    pub(crate) claim: Option<KeyClaim>,
+    /// The budget that large ranges count against.
+    pub(crate) memory: Option<MemoryBudget>,
+}
+
+impl From<Transaction> for ExtendedTransaction {
+    fn from(rows: Transaction) -> Self {
+        Self { rows, ranges: Vec::new(), kept_ttls: Vec::new(), claim: None, memory: None }
+    }
+}
+
+/// Works as [`run_extended`], for a transaction without ranges.
 pub async fn run<S: Participants>(
     shards: S,
     transaction: Transaction,
     deadline: Instant,
 ) -> Result<Decision, WriteError> {
+    Ok(run_extended(shards, transaction.into(), deadline).await?.rows)
+}
+
+/// Runs a transaction. If the caller drops the future, the transaction still runs to its end: otherwise every
+/// impatient client would leave rows locked until they are settled.
+pub async fn run_extended<S: Participants>(
+    shards: S,
+    transaction: ExtendedTransaction,
+    deadline: Instant,
+) -> Result<ExtendedDecision, WriteError> {
     let busy = |_| WriteError::Failed(Error::Busy("transactions of this node".into()));
     let permit = Arc::new(shards.transactions().permits.clone().try_acquire_owned().map_err(busy)?);
     let work = Some(drive(shards.clone(), permit, transaction, deadline).boxed());
@@ -73,7 +116,7 @@ pub async fn run<S: Participants>(
 /// Hands unfinished work over to a task when it is dropped.
 struct Running<S: Participants> {
     shards: S,
-    work: Option<BoxFuture<'static, Result<Decision, WriteError>>>,
+    work: Option<BoxFuture<'static, Result<ExtendedDecision, WriteError>>>,
 }
 
 impl<S: Participants> Drop for Running<S> {
@@ -88,94 +131,143 @@ impl<S: Participants> Drop for Running<S> {
 async fn drive<S: Participants>(
     shards: S,
     permit: Arc<OwnedSemaphorePermit>,
-    Transaction { writes, idempotency_key }: Transaction,
+    ExtendedTransaction { rows: Transaction { writes, idempotency_key }, ranges, kept_ttls, claim, memory }: ExtendedTransaction,
     deadline: Instant,
-) -> Result<Decision, WriteError> {
-    if writes.is_empty() {
-        return Ok(Decision { results: Vec::new(), covered: Vec::new() });
+) -> Result<ExtendedDecision, WriteError> {
+    if writes.is_empty() && ranges.is_empty() {
+        claimed(&claim).await?;
+        return Ok(ExtendedDecision::new(Vec::new(), Vec::new(), Found::default()));
     }
     let partitioner = shards.require_map().map_err(WriteError::Failed)?.partitioner();
-    let place = |(index, write): (usize, Write)| {
-        ((comes_last(&write), partitioner.position(&write.row)), write, index)
-    };
-    let mut placed: Vec<_> = writes.into_iter().enumerate().map(place).collect();
-    placed.sort_unstable_by(|a, b| (a.0, &a.1.row).cmp(&(b.0, &b.1.row)));
-    let (positions, writes, indexes): (_, _, Vec<usize>) =
-        placed.into_iter().map(|((_, position), write, index)| (position, write, index)).collect();
-    let rows = Rows { positions, writes };
+    let (rows, indexes) = Rows::new(partitioner, writes, ranges, kept_ttls);
+    let previews = Previews::new(memory.map(|budget| budget.nothing()));
+    let mut driver = Driver { shards, rows, previews, deadline, path: "snapshot" };
 
-    let (mut path, mut result) = ("snapshot", Ok(None));
+    let mut result = Ok(None);
     // An answer that has to be remembered goes through the home's log.
-    if idempotency_key.is_none() && !rows.writes.iter().any(may_change) {
-        result = snapshot::read(&shards, &rows, deadline).await.map_err(WriteError::Failed);
+    if idempotency_key.is_none() && !driver.rows.writes.iter().any(may_change) {
+        result = driver.read().await.map_err(WriteError::Failed);
     }
     let result = match result.transpose() {
         Some(result) => result,
-        None => decide(&shards, &permit, &rows, idempotency_key, deadline, &mut path).await,
+        None => driver.decide(&permit, idempotency_key, claim).await,
     };
     let outcome = match &result {
-        Ok(decision) if decision.results.iter().all(is_applied) => "applied",
+        Ok(decision) if decision.is_applied() => "applied",
         Ok(_) | Err(WriteError::KeyReused) => "rejected",
         Err(WriteError::Failed(error)) if error.outcome() == Outcome::None => "unavailable",
         Err(_) => "unknown",
     };
-    metrics::counter!(TRANSACTIONS_TOTAL, "outcome" => outcome, "path" => path).increment(1);
+    metrics::counter!(TRANSACTIONS_TOTAL, "outcome" => outcome, "path" => driver.path).increment(1);
 
-    let Decision { results, covered } = result?;
+    let ExtendedDecision { rows: Decision { results, covered }, found, .. } = result?;
     if results.len() != indexes.len() {
         return Err(WriteError::UnexpectedReply);
     }
     let mut results: Vec<_> = indexes.into_iter().zip(results).collect();
     results.sort_unstable_by_key(|(index, _)| *index);
-    Ok(Decision { results: results.into_iter().map(|(_, result)| result).collect(), covered })
+    let results = results.into_iter().map(|(_, result)| result).collect();
+    Ok(ExtendedDecision { rows: Decision { results, covered }, found, memory: driver.previews.memory })
 }
 
-/// Makes attempts until one is decided. `path` receives the label of the last one.
-async fn decide<S: Participants>(
-    shards: &S,
-    permit: &Arc<OwnedSemaphorePermit>,
-    rows: &Rows,
-    idempotency_key: Option<IdempotencyKey>,
+async fn claimed(claim: &Option<KeyClaim>) -> Result<(), WriteError> {
+    if let Some(claim) = claim { claim.clone().await } else { Ok(()) }
+}
+
+/// One transaction, through all its attempts.
+struct Driver<S> {
+    shards: S,
+    rows: Rows,
+    previews: Previews,
     deadline: Instant,
-    path: &mut &'static str,
-) -> Result<Decision, WriteError> {
-    let (began, mut attempts, mut is_in_doubt) = (Instant::now(), Attempts::default(), false);
-    let (mut waits, mut rounds, mut retries) = (false, MAX_WAITING_ROUNDS, 0);
-    loop {
-        let parts =
-            divide(shards, &rows.positions).map_err(|error| WriteError::Failed(attempts.fail(error)))?;
-        *path = if parts.len() == 1 { "one_shard" } else { "two_phase" };
-        let attempt = Attempt::new(shards, rows, idempotency_key.as_ref(), began, deadline);
-        let error = match attempt.run(&parts, waits.then_some(rounds), permit).await {
-            // No record keeps the commit that is in doubt from following a rejection for size or room.
-            Ok(decision) if is_in_doubt && !is_remembered(&decision.results) => {
-                return Err(WriteError::Failed(attempts.fail(stayed_busy())));
+    /// The label of the last attempt.
+    path: &'static str,
+}
+
+impl<S: Participants> Driver<S> {
+    /// Previews the ranges if a shard has asked for that. Ranges in several shards also need a preview before
+    /// they are locked, or if a limit may cut them.
+    async fn preview(&mut self, will_lock: bool) -> Result<Found, Error> {
+        let is_worthwhile = |range: &Range| will_lock || (range.is_list() && range.limit.is_some());
+        if self.previews.is_needed || self.rows.ranges.iter().any(is_worthwhile) {
+            let parts = self.rows.divide(&self.shards)?;
+            if self.previews.is_needed || parts.len() > 1 {
+                let locked = if will_lock { &parts[..] } else { &[] };
+                return self.previews.run(&self.shards, &mut self.rows, locked, self.deadline).boxed().await;
             }
-            Ok(decision) => return Ok(decision),
-            Err(Failure::Conflict) => {
-                waits = true;
-                stayed_busy()
-            }
-            // Prepares in ring order may be too slow for a transaction over many shards.
-            Err(Failure::Outdated) => {
-                (waits, rounds) = (false, rounds.div_ceil(2));
-                stayed_busy()
-            }
-            Err(Failure::Transient(error)) => error,
-            Err(Failure::Final(WriteError::Failed(error))) => {
-                return Err(WriteError::Failed(attempts.fail(error)));
-            }
-            Err(Failure::Final(error)) => return Err(error),
-        };
-        is_in_doubt |= error.outcome() == Outcome::Unknown;
-        let (error, pause) = (attempts.fail(error), RETRY_PAUSE * retries);
-        if Instant::now() + pause >= deadline {
-            return Err(WriteError::Failed(error));
         }
-        metrics::counter!(TRANSACTION_RETRIES_TOTAL).increment(1);
-        retries += 1;
-        if !pause.is_zero() {
-            sleep(pause).await;
+        Ok(Found::default())
+    }
+
+    /// Answers a transaction that only reads without locks; `None` if its cells were too busy for that.
+    async fn read(&mut self) -> Result<Option<ExtendedDecision>, Error> {
+        for _ in 0..MAX_SNAPSHOT_PREVIEWS {
+            let preview = match self.preview(false).await {
+                Err(Error::WrongShard { .. }) => continue,
+                preview => preview?,
+            };
+            if !preview.is_accepted() {
+                let skipped = vec![WriteResult::Skipped; self.rows.writes.len()];
+                return Ok(Some(ExtendedDecision::new(skipped, Vec::new(), preview)));
+            }
+            match snapshot::read(&self.shards, &self.rows, self.deadline).await? {
+                Some(decision) if self.previews.is_asked_by(&decision.found, &self.rows) => {}
+                decision => return Ok(decision),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Makes attempts until one is decided.
+    async fn decide(
+        &mut self,
+        permit: &Arc<OwnedSemaphorePermit>,
+        idempotency_key: Option<IdempotencyKey>,
+        claim: Option<KeyClaim>,
+    ) -> Result<ExtendedDecision, WriteError> {
+        let (began, mut attempts, mut is_in_doubt) = (Instant::now(), Attempts::default(), false);
+        let (deadline, mut waits, mut rounds, mut retries) = (self.deadline, false, MAX_WAITING_ROUNDS, 0);
+        loop {
+            let preview = beside(claim.clone(), pin!(self.preview(true))).await;
+            let parts =
+                self.rows.divide(&self.shards).map_err(|error| WriteError::Failed(attempts.fail(error)))?;
+            self.path = if parts.len() == 1 { "one_shard" } else { "two_phase" };
+            let attempt = Attempt::new(&self.shards, &self.rows, idempotency_key.as_ref(), began, deadline);
+            let outcome = attempt.run(&parts, preview, claim.clone(), waits.then_some(rounds), permit).await;
+            // An attempt that ends before its `Commit` has not waited for the claim.
+            claimed(&claim).await?;
+            let error = match outcome {
+                Ok(decision) if self.previews.is_asked_by(&decision.found, &self.rows) => preview::unread(),
+                // No record keeps the commit that is in doubt from following a rejection for size or room.
+                Ok(decision) if is_in_doubt && !is_final(&decision.rows.results, &decision.found) => {
+                    return Err(WriteError::Failed(attempts.fail(stayed_busy())));
+                }
+                Ok(decision) => return Ok(decision),
+                Err(Failure::Conflict) => {
+                    waits = true;
+                    stayed_busy()
+                }
+                // Prepares in ring order may be too slow for a transaction over many shards.
+                Err(Failure::Outdated) => {
+                    (waits, rounds) = (false, rounds.div_ceil(2));
+                    stayed_busy()
+                }
+                Err(Failure::Transient(error)) => error,
+                Err(Failure::Final(WriteError::Failed(error))) => {
+                    return Err(WriteError::Failed(attempts.fail(error)));
+                }
+                Err(Failure::Final(error)) => return Err(error),
+            };
+            is_in_doubt |= error.outcome() == Outcome::Unknown;
+            let (error, pause) = (attempts.fail(error), RETRY_PAUSE * retries);
+            if Instant::now() + pause >= deadline {
+                return Err(WriteError::Failed(error));
+            }
+            metrics::counter!(TRANSACTION_RETRIES_TOTAL).increment(1);
+            retries += 1;
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
         }
     }
 }

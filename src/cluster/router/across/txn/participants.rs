@@ -1,22 +1,43 @@
 //! The shards that take part in a transaction: the way to them, the rows of each, and their joint decision.
 
-use std::ops::Range;
+use std::{collections::BTreeMap, ops};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Shared};
 use quoring_api::{
     command::{Action, Reply, Write, WriteResult},
     error::Error,
     ids::{GroupId, KeyRange, Position},
     lease::LEASE_TABLE,
+    partitioner::AnyPartitioner,
     transaction::Step,
 };
-use quoring_core::shard::leases::layout;
+use quoring_core::{
+    additions::{AddedQuery, AnyReply, AnyResult},
+    ring::map::ClusterMap,
+    shard::{
+        leases::layout,
+        ranges::{Extension, Found, Range},
+        txn::{is_applied, skip_applied},
+    },
+};
 use tokio::time::Instant;
 
-use crate::cluster::{
-    router::{across::shards::Shards, no_shards, transactions::Transactions},
-    rpc::shard::Covered,
+use crate::{
+    cluster::{
+        router::{
+            Target,
+            across::{batch::WriteError, shards::Shards},
+            no_shards,
+            transactions::Transactions,
+        },
+        rpc::shard::{Covered, UNEXPECTED_REPLY},
+    },
+    runtime::memory::Reservation,
 };
+
+/// The check that no other request has used a transaction's idempotency key. It begins when it is first
+/// polled.
+pub(crate) type KeyClaim = Shared<BoxFuture<'static, Result<(), WriteError>>>;
 
 /// The outcome of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +46,32 @@ pub struct Decision {
     pub results: Vec<WriteResult>,
     /// What the replies of the shards cover.
     pub covered: Vec<Covered>,
+}
+
+/// The outcome of a transaction that may have ranges.
+#[derive(Debug)]
+pub struct ExtendedDecision {
+    pub rows: Decision,
+    /// The rows of each list, or the reason why the ranges reject the transaction.
+    pub found: Found,
+    /// The memory of those rows.
+    pub(crate) memory: Option<Reservation>,
+}
+
+impl ExtendedDecision {
+    /// Joins the results of rows to the outcome of the ranges. Either all rows are applied, or none is.
+    pub(super) fn new(results: Vec<WriteResult>, covered: Vec<Covered>, found: Found) -> Self {
+        let mut decision = Self { rows: Decision { results, covered }, found, memory: None };
+        if !decision.is_applied() {
+            skip_applied(&mut decision.rows.results);
+        }
+        decision
+    }
+
+    /// Returns whether the transaction has taken effect.
+    pub fn is_applied(&self) -> bool {
+        self.found.is_accepted() && self.rows.results.iter().all(is_applied)
+    }
 }
 
 /// The shards of a cluster, as the steps of transactions reach them.
@@ -37,6 +84,32 @@ pub trait Participants: Shards + Clone + Send + 'static {
         deadline: Instant,
     ) -> impl Future<Output = Result<(Reply, Option<Covered>), Error>> + Send;
 
+    /// Works as [`Self::step`], with an extension. Only ranges and kept TTLs need more than this default.
+    fn extended_step(
+        &self,
+        step: Step,
+        extension: Extension,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<(AnyReply, Option<Covered>), Error>> + Send {
+        async move {
+            if extension != Extension::default() {
+                return Err(no_extensions());
+            }
+            let (reply, covered) = self.step(step, deadline).await?;
+            Ok((AnyReply::Released(reply), covered))
+        }
+    }
+
+    /// Sends a linearizable query to one shard. Only ranges need more than this default.
+    fn added_query(
+        &self,
+        _target: Target<'_>,
+        _query: AddedQuery,
+        _deadline: Instant,
+    ) -> impl Future<Output = Result<(AnyResult, Option<Covered>), Error>> + Send {
+        async { Err(no_extensions()) }
+    }
+
     /// Returns what the transactions of this node share.
     fn transactions(&self) -> &Transactions;
 
@@ -44,36 +117,126 @@ pub trait Participants: Shards + Clone + Send + 'static {
     fn spawn(&self, work: BoxFuture<'static, ()>);
 }
 
-/// The rows of a transaction in ring order, except for those that [come last](comes_last).
-pub(super) struct Rows {
-    pub(super) positions: Vec<Position>,
-    pub(super) writes: Vec<Write>,
+fn no_extensions() -> Error {
+    Error::Refused("these participants support neither ranges nor kept TTLs".into())
 }
 
-/// The rows that one shard has.
+/// Returns the reply to a step without an extension.
+pub(crate) fn released_reply(
+    (reply, covered): (AnyReply, Option<Covered>),
+) -> Result<(Reply, Option<Covered>), Error> {
+    Ok((reply.into_released().map_err(|_| Error::Unknown(UNEXPECTED_REPLY.into()))?, covered))
+}
+
+/// The rows of a transaction in ring order, except for those that [come last](comes_last), and its ranges.
+pub(super) struct Rows {
+    positions: Vec<Position>,
+    pub(super) writes: Vec<Write>,
+    /// The position whose shard decides. It follows from the request alone, so a repeat has the same home.
+    pub(super) home: Position,
+    pub(super) ranges: Vec<Range>,
+    /// See [`Extension`] for this field and the next two.
+    pub(super) is_previewed: bool,
+    pub(super) hints: BTreeMap<GroupId, Vec<[String; 3]>>,
+    kept_ttls: Vec<(String, u32)>,
+}
+
+impl Rows {
+    /// Sorts the writes. It also returns the index that each had before.
+    pub(super) fn new(
+        partitioner: AnyPartitioner,
+        writes: Vec<Write>,
+        ranges: Vec<Range>,
+        kept_ttls: Vec<(String, u32)>,
+    ) -> (Self, Vec<usize>) {
+        let place = |(index, write): (usize, Write)| {
+            ((comes_last(&write), partitioner.position(&write.row)), write, index)
+        };
+        let mut placed: Vec<_> = writes.into_iter().enumerate().map(place).collect();
+        placed.sort_unstable_by(|a, b| (a.0, &a.1.row).cmp(&(b.0, &b.1.row)));
+        let ends = ranges.iter().filter_map(|range| Some((false, range.arc(partitioner)?.last())));
+        let (_, home) = ends.chain(placed.last().map(|last| last.0)).max().unwrap_or_default();
+        let (positions, writes, indexes) =
+            placed.into_iter().map(|((_, position), write, index)| (position, write, index)).collect();
+        (
+            Self { positions, writes, home, ranges, is_previewed: false, hints: BTreeMap::new(), kept_ttls },
+            indexes,
+        )
+    }
+
+    /// Divides the transaction among the shards. The last part is the home's, and may be empty.
+    pub(super) fn divide(&self, shards: &impl Shards) -> Result<Vec<Part>, Error> {
+        let map = shards.require_map()?;
+        let (ordinary, last) =
+            self.positions.split_at(self.writes.partition_point(|write| !comes_last(write)));
+        let arcs = self.ranges.iter().filter_map(|range| range.arc(map.partitioner()));
+        let mut parts = divide(&map, ordinary, arcs.collect())?;
+        for position in last {
+            part_at(&map, &mut parts, *position)?.rows.end += 1;
+        }
+        part_at(&map, &mut parts, self.home)?;
+        Ok(parts)
+    }
+
+    /// Returns what a shard needs beyond its writes.
+    pub(super) fn extension(&self, part: &Part) -> Extension {
+        let mut extension = Extension::default();
+        let is_here =
+            |(row, _): &&(String, u32)| self.writes[part.rows.clone()].iter().any(|write| write.row == *row);
+        extension.kept_ttls = self.kept_ttls.iter().filter(is_here).cloned().collect();
+        (extension.ranges, extension.is_previewed) = (self.ranges.clone(), self.is_previewed);
+        extension.arc = part.arc;
+        extension.hints = self.hints.get(&part.group).map(|hints| (part.group, hints.clone()));
+        extension
+    }
+}
+
+/// The rows that one shard has, and its part of the ranges.
 pub(super) struct Part {
-    pub(super) rows: Range<usize>,
+    pub(super) rows: ops::Range<usize>,
+    /// An arc of the shard that has all positions of the ranges there.
+    pub(super) arc: Option<KeyRange>,
     pub(super) group: GroupId,
     pub(super) key_range: KeyRange,
 }
 
-/// Divides positions into the runs that one shard has, by this node's map.
-pub(super) fn divide(shards: &impl Shards, positions: &[Position]) -> Result<Vec<Part>, Error> {
-    let (map, mut parts) = (shards.require_map()?, Vec::<Part>::new());
-    for (index, position) in positions.iter().enumerate() {
-        match parts.last_mut() {
-            Some(part) if part.key_range.contains(*position) => part.rows.end = index + 1,
-            _ => {
-                let (start, shard) = map.shard_at(*position).ok_or_else(|| no_shards(true))?;
-                parts.push(Part {
-                    rows: index..index + 1,
-                    group: shard.group,
-                    key_range: map.key_range(start),
-                });
-            }
+/// Divides ascending positions, and arcs, among the shards in ring order.
+pub(super) fn divide(
+    map: &ClusterMap,
+    positions: &[Position],
+    mut arcs: Vec<KeyRange>,
+) -> Result<Vec<Part>, Error> {
+    arcs.dedup();
+    let pieces =
+        arcs.iter().flat_map(|arc| map.arcs_in(*arc).filter_map(|(of_shard, _)| of_shard.intersect(arc)));
+    let rows = positions.iter().map(|position| (*position, None));
+    let mut stops: Vec<_> = rows.chain(pieces.map(|piece| (piece.start, Some(piece)))).collect();
+    stops.sort_by_key(|(position, _)| *position);
+    let mut parts = Vec::new();
+    for (position, piece) in stops {
+        let part = part_at(map, &mut parts, position)?;
+        match (piece, &mut part.arc) {
+            (None, _) => part.rows.end += 1,
+            (Some(_), None) => part.arc = piece,
+            (Some(piece), Some(arc)) if piece.last() > arc.last() => arc.end = piece.end,
+            (Some(_), Some(_)) => {}
         }
     }
     Ok(parts)
+}
+
+/// Returns the last part if its shard has a position, and otherwise begins a further part.
+fn part_at<'p>(
+    map: &ClusterMap,
+    parts: &'p mut Vec<Part>,
+    position: Position,
+) -> Result<&'p mut Part, Error> {
+    if !parts.last().is_some_and(|last| last.key_range.contains(position)) {
+        let (start, shard) = map.shard_at(position).ok_or_else(|| no_shards(true))?;
+        let end = parts.last().map_or(0, |last| last.rows.end);
+        parts.push(Part { rows: end..end, arc: None, group: shard.group, key_range: map.key_range(start) });
+    }
+    Ok(parts.last_mut().expect("a part was found or added"))
 }
 
 /// Returns whether a write uses a lease, whose row then follows all other rows. The lease's shard is thus the
@@ -82,7 +245,7 @@ pub(super) fn divide(shards: &impl Shards, positions: &[Position]) -> Result<Vec
 /// The order follows from the lease's id, not from the cluster version. All gateways therefore wait for rows
 /// in one order, and a repeat finds the home of its first request. A lease that is being made keeps its
 /// place, because nobody else can want its row, and a repeat has another id.
-pub(super) fn comes_last(write: &Write) -> bool {
+fn comes_last(write: &Write) -> bool {
     layout::is_deciding(&write.row)
         && write.ops.iter().any(|op| op.table == LEASE_TABLE && !matches!(op.action, Action::Put { .. }))
 }

@@ -17,26 +17,25 @@ use crate::{
         router::{Consistency, QueryResponse, Target, across::Shards},
         rpc::shard::Covered,
     },
-    http::backend::Backend,
     runtime::{clock::Clock, memory::Reservation, read_cell::ReadCell},
 };
 
 /// About the memory of a row or a cell, besides its name and its value.
 const ITEM_BYTES: usize = 96;
 
-pub(super) struct Metered<'a> {
-    pub(super) backend: &'a Backend,
-    /// The bytes that have arrived, and their memory.
-    held: Mutex<(usize, &'a mut Reservation)>,
+pub(crate) struct Metered<'a, S> {
+    pub(crate) backend: &'a S,
+    /// The bytes that have arrived, and their memory. A caller outside a gateway has no budget.
+    held: Mutex<(usize, Option<&'a mut Reservation>)>,
 }
 
-impl<'a> Metered<'a> {
-    pub(super) fn new(backend: &'a Backend, memory: &'a mut Reservation) -> Self {
-        Self { backend, held: Mutex::new((0, memory)) }
+impl<'a, S> Metered<'a, S> {
+    pub(crate) fn new(backend: &'a S, memory: impl Into<Option<&'a mut Reservation>>) -> Self {
+        Self { backend, held: Mutex::new((0, memory.into())) }
     }
 }
 
-impl Shards for Metered<'_> {
+impl<S: Shards> Shards for Metered<'_, S> {
     fn require_map(&self) -> Result<Arc<IndexedMap>, Error> {
         self.backend.require_map()
     }
@@ -63,7 +62,7 @@ impl Shards for Metered<'_> {
         let reply = self.backend.query_covered(target, query, consistency, deadline).await?;
         let (bytes, memory) = &mut *self.held.lock();
         *bytes += size_bytes(&reply.0.result);
-        memory.grow_to(*bytes)?;
+        memory.iter_mut().try_for_each(|memory| memory.grow_to(*bytes))?;
         Ok(reply)
     }
 }

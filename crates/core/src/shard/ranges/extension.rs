@@ -1,0 +1,91 @@
+//! The fields of a transaction's step that the released [`Step`] lacks.
+
+use quoring_api::{
+    command::{Action, RowOp, Timestamp},
+    ids::{GroupId, KeyRange, Position},
+    partitioner::AnyPartitioner,
+    transaction::Step,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{found::Found, range::Range};
+use crate::shard::{
+    cell, keys,
+    view::{Fatal, View},
+};
+
+/// Goes with a step or a snapshot. With the default, both travel in their released forms.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Extension {
+    /// All ranges of the transaction.
+    pub ranges: Vec<Range>,
+    /// The positions at which this shard reads the ranges, or frees them in a `Resolve`.
+    pub arc: Option<KeyRange>,
+    /// Whether the gateway has listed the ranges, and has memory for them.
+    pub is_previewed: bool,
+    /// A shard that builds its name index, and the table, row and column of each previewed cell in its arc.
+    ///
+    /// The preview must have begun after that shard answered [`Found::Unread`]. Every change has had an entry
+    /// in the index since then. A cell without an entry has therefore existed throughout the preview, and is
+    /// among these.
+    pub hints: Option<(GroupId, Vec<[String; 3]>)>,
+    /// Of a `Commit`: what the other shards have found.
+    pub found: Found,
+    /// Of a `Prepare`: whether it also waits for the range intents that overlap its ranges.
+    pub is_exclusive: bool,
+    /// Of a `Prepare`: whether it waits beside others of its transaction.
+    pub is_urgent: bool,
+    /// The puts that keep the expiries of their cells: each one's row, and its index in that row's write.
+    pub kept_ttls: Vec<(String, u32)>,
+}
+
+impl Extension {
+    /// Works as [`Step::span`], and includes the arc.
+    pub fn span<B>(
+        &self,
+        step: &Step<impl AsRef<str>, B>,
+        partitioner: AnyPartitioner,
+    ) -> (Position, Position) {
+        let (first, last) = step.span(|row| partitioner.position(row));
+        let has_positions = match step {
+            Step::Prepare { writes, .. } => !writes.is_empty(),
+            Step::Resolve { rows, .. } => !rows.is_empty(),
+            Step::Commit { .. } | Step::Settle(_) | Step::Forget(_) => true,
+        };
+        match self.arc {
+            Some(arc) if has_positions => (first.min(arc.start), last.max(arc.last())),
+            Some(arc) => (arc.start, arc.last()),
+            None => (first, last),
+        }
+    }
+
+    /// Returns the ranges that this shard has a part of, each with its index and the arc of that part.
+    pub fn parts(&self, partitioner: AnyPartitioner) -> impl Iterator<Item = (usize, &Range, KeyRange)> {
+        let ranges = self.ranges.iter().enumerate();
+        ranges.filter_map(move |(index, range)| {
+            Some((index, range, self.arc?.intersect(&range.arc(partitioner)?)?))
+        })
+    }
+
+    /// Gives the puts that keep an expiry the TTLs that their cells have left at the time of the step.
+    pub(in crate::shard) fn keep_ttls(
+        &self,
+        view: &(impl View + ?Sized),
+        partitioner: AnyPartitioner,
+        now: Timestamp,
+        step: &mut Step,
+    ) -> Result<(), Fatal> {
+        let (Step::Prepare { writes, .. } | Step::Commit { writes, .. }) = step else { return Ok(()) };
+        for (row, index) in &self.kept_ttls {
+            if let Some(write) = writes.iter_mut().find(|write| write.row == *row)
+                && let Some(RowOp { table, action: Action::Put { column, value }, .. }) =
+                    write.ops.get_mut(*index as usize)
+                && let Some(old) = view.get(&keys::cell(table, partitioner.position(row), row, column))?
+            {
+                value.ttl_ms = cell::read(&old)?.0.expires_at.filter(|at| *at > now).map(|at| at.0 - now.0);
+            }
+        }
+        Ok(())
+    }
+}
