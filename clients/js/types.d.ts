@@ -18,6 +18,8 @@ export function json(data: unknown): JsonValue;
 interface Decodable {
   /** The value, decoded as UTF-8. It throws if there is no value, or if that is no UTF-8. */
   readonly text: string;
+  /** The value as an integer. It throws if the value is none. */
+  readonly number: bigint;
   /** Returns the value, parsed as JSON. */
   json<T = unknown>(): T;
   readonly version: bigint;
@@ -39,8 +41,6 @@ export interface Entry extends Decodable {
 /** The result of an operation. A `get` has the value, and an `add` has the sum. */
 export interface Result extends Decodable {
   readonly value: Uint8Array | null;
-  /** The value as an integer. */
-  readonly number: bigint;
 }
 
 export interface Row {
@@ -94,8 +94,8 @@ export interface ConnectOptions {
   /** Whether to learn the other nodes from the cluster, once a minute. */
   discover?: boolean;
   /**
-   * Whether a request for a cell or a row begins at the node that leads its shard, which saves a hop. A token needs the
-   * right `cluster: read`.
+   * Whether a transaction, or a request for a cell or a row, begins at the node that leads its shard, which saves a
+   * hop. A token needs the right `cluster: read`.
    */
   straightToLeaders?: boolean;
   /** The bytes of the largest value, as the cluster's setting has it. The default is 8 MiB. */
@@ -123,7 +123,7 @@ export interface Conditional {
 }
 
 export interface Lifetime {
-  /** In an update, it applies only to a new cell. */
+  /** In an update, it applies only to a new cell. Outside a batch, a put with `"keep"` keeps the expiry. */
   ttl?: Duration;
   /** The id of a lease, or `"keep"` to leave the cell with the lease that it has. */
   lease?: string;
@@ -140,9 +140,23 @@ export interface AddOptions extends Conditional, Lifetime {
 }
 
 /** Beside a prefix, a range may have the first name, and the name before which it ends. */
-export interface RangeOptions extends CallOptions {
+export interface Bounds {
   start?: string;
   end?: string;
+}
+
+export interface RangeOptions extends Bounds, CallOptions {}
+
+/** The options of a list in a transaction. Without a `limit`, it has the whole range, or throws `TooLarge`. */
+export interface Selection extends Bounds {
+  reverse?: boolean;
+  /** From 1 to 10,000. A list that has this many items does not depend on the names beyond them. */
+  limit?: number;
+}
+
+export interface TransactOptions extends CallOptions {
+  /** The time for all runs, by default the client's `timeout`. A request that has begun gets at least 2 s. */
+  timeout?: Duration;
 }
 
 export interface ListOptions extends RangeOptions {
@@ -183,9 +197,27 @@ export interface LockOptions extends CampaignOptions {
 }
 
 /** An operation on one cell, from `ops`. */
-export interface Operation {
+export interface Operation<R = Result | null> {
   readonly kind: "get" | "put" | "delete" | "touch" | "add" | "append" | "merge";
   readonly key: Key;
+  /** Never set. It only carries the type of the result. */
+  readonly result?: R;
+}
+
+/** An operation of a transaction that reads a range, from `ops`. */
+export interface ListOperation<Item = Entry | Row | string> {
+  readonly kind: "list";
+  /** Never set. It only carries the type of the result. */
+  readonly result?: Listing<Item>;
+}
+
+/** A range as it was before the writes of its transaction. */
+export interface Listing<Item> {
+  readonly items: Item[];
+  /** What `ops.ifDigest` takes. */
+  readonly digest: string;
+  /** Whether the list has reached its limit, so that more items may follow. */
+  readonly more: boolean;
 }
 
 /** A condition of a transaction, from `ops`. */
@@ -197,12 +229,19 @@ export interface Condition {
 export const ops: {
   /** Reads a cell as it was before the transaction or the batch. */
   get(key: Key): Operation;
-  put(key: Key, value: Value, options?: PutOptions): Operation;
+  put(key: Key, value: Value, options?: PutOptions): Operation<Result>;
   delete(key: Key, options?: Conditional): Operation;
   touch(key: Key, ttl: Duration | null, options?: Conditional): Operation;
-  add(key: Key, by?: Integer, options?: AddOptions): Operation;
-  append(key: Key, value: Value, options?: Conditional & Lifetime): Operation;
-  merge(key: Key, patch: object, options?: Conditional & Lifetime): Operation;
+  add(key: Key, by?: Integer, options?: AddOptions): Operation<Result>;
+  append(key: Key, value: Value, options?: Conditional & Lifetime): Operation<Result>;
+  merge(key: Key, patch: object, options?: Conditional & Lifetime): Operation<Result>;
+  list(prefix?: string, options?: Selection): ListOperation<Entry>;
+  keys(prefix?: string, options?: Selection & { table?: string }): ListOperation<string>;
+  rows(table: string, prefix?: string, options?: Selection): ListOperation<Row>;
+  /** Holds if a range has the names and versions that its list had. Repeat that list's table and bounds. */
+  ifDigest(prefix: string, digest: string, options?: Bounds & { table?: string }): Condition;
+  ifEmpty(prefix: string, options?: Bounds & { table?: string }): Condition;
+  ifNotEmpty(prefix: string, options?: Bounds & { table?: string }): Condition;
   ifVersion(key: Key, version: Integer): Condition;
   ifExists(key: Key): Condition;
   ifAbsent(key: Key): Condition;
@@ -215,6 +254,45 @@ export const ops: {
 
 /** Items, or arrays of them, and perhaps options at the end. */
 export type Items<Item> = (Item | readonly Item[] | WriteOptions)[];
+
+/** The results of the operations among some items, in order. */
+export type Results<T extends readonly unknown[], Done extends unknown[] = []> = T extends readonly []
+  ? Done
+  : T extends readonly [infer First, ...infer Rest]
+    ? Results<Rest, [...Done, ...ResultsOfItem<First>]>
+    : [...Done, ...ResultOf<T[number]>[]];
+type ResultsOfItem<T> = [ResultOf<T>] extends [never]
+  ? []
+  : [T] extends [{ kind: string }]
+    ? [ResultOf<T>]
+    : ResultOf<T>[];
+type ResultOf<T> = T extends readonly (infer Item)[] ? ResultOfOne<Item> : ResultOfOne<T>;
+type ResultOfOne<T> = T extends Operation | ListOperation ? Exclude<T["result"], undefined> : never;
+
+/**
+ * What the function of `transact` reads and writes by. Writes are buffered, so they need no `await`. A read shows the
+ * writes before its call, with the version 0. After a read has failed, nothing is committed.
+ */
+export interface Transaction {
+  /** Calls that begin together, as in `Promise.all`, share one request. */
+  get(key: Key): Promise<Entry | null>;
+  getMany(keys: readonly Key[]): Promise<(Entry | null)[]>;
+  /** Returns flat keys with their values, by name. */
+  list(prefix?: string, options?: Selection): Promise<Entry[]>;
+  /** Returns the names of flat keys, or of a table's rows. */
+  keys(prefix?: string, options?: Selection & { table?: string }): Promise<string[]>;
+  rows(table: string, prefix?: string, options?: Selection): Promise<Row[]>;
+  /**
+   * A cell that the function has read or put keeps its TTL and its lease. Any of `ttl`, `expiresAt` and `lease`
+   * replaces both, and `ttl: null` removes both.
+   */
+  put(key: Key, value: Value, options?: Omit<PutOptions, "version" | "ttl"> & { ttl?: Duration | null }): void;
+  delete(key: Key): void;
+  touch(key: Key, ttl: Duration | null): void;
+  /** Adds without reading, and so without a conflict. `transact` throws `Refused` if the sum breaks a bound. */
+  add(key: Key, by?: Integer, options?: { min?: Integer; max?: Integer }): void;
+  append(key: Key, value: Value): void;
+}
 
 /**
  * The changes of some cells. The watch moves to another node when its own fails. Each change comes exactly once, or
@@ -274,7 +352,7 @@ export interface Registration {
   close(): Promise<void>;
 }
 
-/** A holder can lose its lock without knowing. Write by `txn`, and give other systems the `token`. */
+/** A holder can lose its lock without knowing. Write by `txn` or `transact`, and give other systems the `token`. */
 export interface HeldLock {
   readonly name: string;
   /** The fencing token, which is greater than that of every earlier holder. */
@@ -286,7 +364,9 @@ export interface HeldLock {
   /** Is aborted with `LockLost` at that loss. */
   readonly signal: AbortSignal;
   /** Works as the client's `txn`, but applies nothing and throws `LockLost` unless the lock is still held. */
-  txn(...items: Items<Condition | Operation>): Promise<(Result | null)[]>;
+  txn<T extends Items<Condition | Operation | ListOperation>>(...items: T): Promise<Results<T>>;
+  /** Works as the client's `transact`, with the same fence, even if `work` only reads. */
+  transact<T>(work: (tx: Transaction) => T | Promise<T>, options?: TransactOptions): Promise<T>;
   /** Releases the lock. If the cluster cannot be reached, the lock is free after its TTL. */
   release(): Promise<void>;
 }
@@ -334,12 +414,17 @@ export interface Client {
    * Applies all operations if all conditions hold, at one instant. Returns a result for each operation, which is
    * `null` if its cell is missing. Throws `Conflict` or `Refused`, whose `failed` is the item.
    */
-  txn(...items: Items<Condition | Operation>): Promise<(Result | null)[]>;
+  txn<T extends Items<Condition | Operation | ListOperation>>(...items: T): Promise<Results<T>>;
+  /**
+   * Runs `work` as one transaction, and again whenever what it has read has changed. Its result or its error reaches
+   * the caller only if all its reads have held at one instant. Throws `Conflict` if conflicts last until the timeout.
+   */
+  transact<T>(work: (tx: Transaction) => T | Promise<T>, options?: TransactOptions): Promise<T>;
   /**
    * Sends many operations at once. Those on one row are atomic, and rows succeed or fail independently. If any
    * operation fails, the call throws `BatchFailed`.
    */
-  batch(...operations: Items<Operation>): Promise<(Result | null)[]>;
+  batch<T extends Items<Operation>>(...operations: T): Promise<Results<T>>;
 
   /** Yields flat keys with their values, by name. With a `delimiter`, it leaves out the keys in folders. */
   list(prefix?: string, options?: ListOptions & { delimiter?: string }): AsyncGenerator<Entry, void>;
@@ -366,7 +451,7 @@ export interface Client {
    * one request at a time, whose timeout begins with its turn. `token` continues the session that had this
    * `sessionToken`.
    */
-  session(token?: string): Client;
+  session(token?: string | null): Client;
   readonly sessionToken: string | null;
 
   /**
@@ -435,7 +520,7 @@ export class QuoringError extends Error {
   /** The id under which the node has logged the request. */
   requestId: string | null;
   /** The item for which a transaction was rejected. */
-  failed: Condition | Operation | null;
+  failed: Condition | Operation | ListOperation | null;
   mayHaveBeenApplied: boolean;
 }
 /** The write may have been applied, or may be applied later. */

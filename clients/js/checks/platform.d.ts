@@ -2,12 +2,55 @@
 // them without the npm registry.
 
 declare module "node:process" {
-  const process: { env: Record<string, string | undefined>; argv: string[]; pid: number };
+  const process: {
+    env: Record<string, string | undefined>;
+    argv: string[];
+    pid: number;
+    on(event: "exit", listener: () => void): void;
+  };
   export default process;
 }
 
 declare module "node:fs" {
   export function readFileSync(path: string | URL): Uint8Array;
+  export function writeFileSync(path: string, text: string): void;
+  export function openSync(path: string, flags: string): number;
+  export function closeSync(descriptor: number): void;
+  export function mkdtempSync(prefix: string): string;
+  export function rmSync(path: string, options: { recursive: boolean; force: boolean; maxRetries: number }): void;
+}
+
+declare module "node:child_process" {
+  interface Child {
+    pid?: number;
+    exitCode: number | null;
+    signalCode: string | null;
+    kill(signal: string): void;
+    ref(): void;
+    unref(): void;
+  }
+  export function spawn(program: string, words: string[], options: { cwd: string; env: object; stdio: object }): Child;
+}
+
+declare module "node:events" {
+  export function once(emitter: object, event: string): Promise<unknown[]>;
+}
+
+declare module "node:net" {
+  interface Server {
+    listen(port: number, host: string): Server;
+    address(): { port: number };
+    close(): Server;
+  }
+  export function createServer(): Server;
+}
+
+declare module "node:os" {
+  export function tmpdir(): string;
+}
+
+declare module "node:path" {
+  export function resolve(...parts: string[]): string;
 }
 
 declare module "node:stream" {

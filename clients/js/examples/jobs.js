@@ -9,6 +9,6 @@ await db.campaign("jobs/runner", { value: process.argv[2], ttl: "10s" }, async (
   for (;;) {
     await setTimeout(500, undefined, { signal: held.signal });
     const [job] = await held.txn(ops.add("jobs/last"));
-    console.log(`job ${job?.number} token ${held.token}`);
+    console.log(`job ${job.number} token ${held.token}`);
   }
 });

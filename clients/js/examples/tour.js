@@ -59,6 +59,14 @@ async function tables(own) {
   assert.deepEqual(results.map((result) => result?.number), [20n, 30n]);
   await assert.rejects(db.txn(withdrawal, ops.add(bob, 30)), { name: "Refused", failed: withdrawal });
 
+  // A function runs again if a cell or a range that it has read has changed.
+  await db.transact(async (tx) => {
+    for (const { name, columns } of await tx.rows(own)) {
+      tx.put(cell(name, "balance"), `${2n * (columns.get("balance")?.number ?? 0n)}`);
+    }
+  });
+  assert.equal((await db.get(bob))?.number, 60n);
+
   // In a batch, each row succeeds or fails on its own.
   const batch = db.batch(ops.put(cell("eve", "name"), "Eve"), ops.put(bob, "0", { version: 0 }));
   assert.equal((await batch.catch((failure) => failure.results))[1] instanceof Conflict, true);

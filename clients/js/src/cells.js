@@ -74,6 +74,7 @@ export async function write(view, operation, options) {
   const { kind, key, operand, contentType, version } = operation;
   const hasLease = "lease" in operation.options;
   checks.size(operand, view.connection.maxValue);
+  if (operation.options.ttl === "keep") return (await txn(view, [operation], options))[0];
   if (namesOf(key).some(checks.mayBeCleaned)) {
     if (hasLease) return (await txn(view, [operation], options))[0];
     const cell = await inBody(view, [operation], options);

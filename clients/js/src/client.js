@@ -3,6 +3,7 @@
 import * as cells from "./cells.js";
 import * as checks from "./checks.js";
 import { Connection, jsonOf } from "./connection.js";
+import { transact } from "./functions/transact.js";
 import { Gate } from "./gate.js";
 import { checkTtl, grant, Keeper, Lease, leasePath, renewal } from "./lease.js";
 import * as lists from "./lists.js";
@@ -172,7 +173,12 @@ export class Client {
     return txn(this.#view, ...itemsAndOptions(args));
   }
 
-  /** @param {unknown[]} args */
+  /** @type {Api["transact"]} */
+  async transact(work, options = {}) {
+    return transact(this.#view, work, options);
+  }
+
+  /** @type {(...args: unknown[]) => Promise<any>} */
   async batch(...args) {
     return batch(this.#view, ...itemsAndOptions(args));
   }
@@ -310,7 +316,7 @@ export class Client {
 
 checks.refuseSurplus(Client.prototype, {
   ...{ nodes: 1, stale: 1, session: 1, get: 2, put: 3, create: 3, update: 3, delete: 2, touch: 3, add: 3, append: 3 },
-  ...{ merge: 3, message: 3, waitFor: 2, row: 3, writeRow: 4, deleteRow: 3, watch: 1, mirror: 1 },
+  ...{ merge: 3, message: 3, waitFor: 2, row: 3, writeRow: 4, deleteRow: 3, watch: 1, mirror: 1, transact: 2 },
   ...{ list: 2, keys: 2, rows: 3, tables: 1, count: 2, deleteRange: 2 },
   ...{ lease: 1, register: 3, grantLease: 2, renewLease: 3, revokeLease: 2, leaseInfo: 2, leases: 1 },
   ...{ lock: 3, campaign: 3, holder: 2, observe: 2, locks: 2, breakLock: 3 },

@@ -29,6 +29,8 @@ import { decode, parse } from "./values.js";
  * @property {AbortSignal} [signal]
  * @property {boolean} [isWrite] Whether the caller must learn that the request may have been applied.
  * @property {string} [key] The idempotency key, without which a write is not repeated.
+ * @property {boolean} [hasRandomKey] Whether a node can skip the round that detects a reused key.
+ * @property {import("./positions.js").Place[]} [places] What a transaction names.
  * @property {boolean} [hasLease] Whether a 409 may say that a lease is full, which no shard records.
  * @property {number} [waitsUntil] The end of a long poll.
  * @property {number} [timeoutMs]
@@ -219,9 +221,9 @@ export class Connection {
   }
 
   /** @type {(request: Request) => Promise<Record<string, string>>} */
-  async headersOf({ path, key, headers: own, signal }) {
+  async headersOf({ path, key, hasRandomKey, headers: own, signal }) {
     /** @type {Record<string, string>} */
-    const headers = { ...own, Prefer: "handling=strict" };
+    const headers = { ...own, Prefer: hasRandomKey ? "handling=strict, random-key" : "handling=strict" };
     const authorization = await this.#token.header(signal);
     if (authorization) headers.Authorization = authorization;
     if (key) headers["Idempotency-Key"] = key;

@@ -1,11 +1,11 @@
-// Finds the node that leads the shard of a request's row, so that no node has to forward the request.
+// Finds the node that leads the shard that decides a request, so that no node has to forward the request.
 //
 // The client asks each of its own nodes which arcs it leads, and so never learns of another address. An answer is only
 // a hint: any node answers any request, so an outdated one costs a hop and nothing else. No request waits for an
 // answer. Requests prompt the questions, because a timer would keep Node running.
 
 import { Failure } from "./failures.js";
-import { position } from "./positions.js";
+import { lastPosition } from "./positions.js";
 import { now } from "./time.js";
 import { decode } from "./values.js";
 
@@ -51,12 +51,13 @@ function covers({ arcs }, place) {
 }
 
 /**
- * Returns the row of a request that needs its leader. Any replica answers a read with a weaker consistency.
- * @type {(request: import("./connection.js").Request) => string | null}
+ * Returns what a request names if it needs a leader. Any replica answers a read with a weaker consistency.
+ * @type {(request: import("./connection.js").Request) => import("./positions.js").Place[] | null}
  */
-function rowOf({ path, query }) {
+function placesOf({ path, query, places }) {
+  if (places) return places;
   const found = query?.consistency ? null : /^\/(?:kv\/(.+)|data\/[^/]+\/([^/]+))/.exec(path);
-  return found && decodeURIComponent(found[1] ?? found[2]);
+  return found && [decodeURIComponent(found[1] ?? found[2])];
 }
 
 /** What each node has said. */
@@ -77,12 +78,12 @@ export class Leaders {
   }
 
   /**
-   * Returns the node that is known to lead a request's row, and begins to ask those whose answer is due.
+   * Returns the node that is known to lead a request's shard, and begins to ask those whose answer is due.
    * @type {(nodes: Node[], request: import("./connection.js").Request) => Node | null}
    */
   find(nodes, request) {
-    const row = nodes.length > 1 ? rowOf(request) : null;
-    if (row === null) return null;
+    const named = nodes.length > 1 ? placesOf(request) : null;
+    if (!named?.length) return null;
     const at = now();
     /** @type {Map<string, bigint | null>} */
     const places = new Map();
@@ -98,7 +99,7 @@ export class Leaders {
       }
       const { claim } = said;
       if (!claim || claim.at <= newest || node.silentAt > node.heardAt) continue;
-      const place = places.get(claim.partitioner) ?? position(claim.partitioner, row);
+      const place = places.get(claim.partitioner) ?? lastPosition(claim.partitioner, named);
       places.set(claim.partitioner, place);
       if (place !== null && covers(claim, place)) [leader, newest] = [node, claim.at];
     }

@@ -14,6 +14,7 @@ import {
   Unauthorized,
 } from "./errors.js";
 import { FIRST_PAUSE_MS, isPassing, MAX_PAUSE_MS } from "./failures.js";
+import { transact } from "./functions/transact.js";
 import { checkTtl, Keeper } from "./lease.js";
 import { ops } from "./ops.js";
 import { now, onAbort } from "./time.js";
@@ -73,12 +74,22 @@ export class HeldLock {
 
   /** @param {unknown[]} args */
   async txn(...args) {
-    const [items, options] = itemsAndOptions(args);
+    return this.#fenced(this.#view, ...itemsAndOptions(args));
+  }
+
+  /** @type {import("../types.js").HeldLock["transact"]} */
+  async transact(work, options = {}) {
+    if (this.lost) throw this.signal.reason;
+    return transact(this.#view, work, options, (...call) => this.#fenced(...call));
+  }
+
+  /** @type {typeof txn} */
+  async #fenced(view, items, options) {
     // A repeat must reach the cluster, which alone knows the answer to the first call.
     if (this.lost && options.idempotencyKey === undefined) throw this.signal.reason;
     const fence = ops.ifLock(this.name, this.lease, this.token);
     try {
-      return await txn(this.#view, [...items, fence], options);
+      return await txn(view, [...items, fence], options);
     } catch (error) {
       if (!(error instanceof Conflict) || error.failed !== fence) throw error;
       this.#keeper.end();
@@ -156,6 +167,8 @@ export class HeldLock {
     }
   }
 }
+
+checks.refuseSurplus(HeldLock.prototype, { transact: 2 });
 
 /**
  * Waits for a lock in the order of arrival. A lease that ends in the queue is replaced.

@@ -1,9 +1,11 @@
 // The operations of transactions and batches, and the conditions of transactions.
 
 import * as checks from "./checks.js";
+import { BOUNDS, boundsOf, ListOperation, SELECTION } from "./ranges.js";
 import { decode, encode, JsonValue, stringify, valueMembers } from "./values.js";
 
 /** @typedef {import("../types.js").Key} Key */
+/** @typedef {import("./ranges.js").Options} Selection */
 
 export const CONDITIONAL = ["version"];
 export const UPDATE = [...CONDITIONAL, "ttl", "lease"];
@@ -32,7 +34,8 @@ export class Operation {
     this.kind = kind;
     this.key = checks.key(key);
     this.version = version === undefined ? undefined : checks.version(version);
-    if (ttl !== undefined) this.options.ttl = `${checks.milliseconds(ttl, "ttl")}ms`;
+    if (ttl === "keep" && kind === "put") this.options.ttl = ttl;
+    else if (ttl !== undefined) this.options.ttl = `${checks.milliseconds(ttl, "ttl")}ms`;
     if (lease !== undefined) this.options.lease = checks.name(lease, "the id of a lease");
   }
 
@@ -55,6 +58,10 @@ export class Condition {
 
 /** @type {(key: Key, test: Record<string, unknown>) => Condition} */
 const onCell = (key, test) => new Condition({ ...naming(checks.key(key)), ...test });
+
+/** @type {(prefix: string, options: Selection, test: Record<string, unknown>) => Condition} */
+const onRange = (prefix, options, test) =>
+  new Condition({ ...boundsOf(prefix, checks.options(options, [...BOUNDS, "table"])), ...test });
 
 export const ops = {
   /** @type {(key: Key) => Operation} */
@@ -107,6 +114,23 @@ export const ops = {
     return merge;
   },
 
+  /** @type {(prefix?: string, options?: Selection) => ListOperation} */
+  list: (prefix = "", options = {}) => new ListOperation(prefix, checks.options(options, SELECTION), true),
+  /** @type {(prefix?: string, options?: Selection) => ListOperation} */
+  keys: (prefix = "", options = {}) =>
+    new ListOperation(prefix, checks.options(options, [...SELECTION, "table"]), false),
+  /** @type {(table: string, prefix?: string, options?: Selection) => ListOperation} */
+  rows: (table, prefix = "", options = {}) =>
+    new ListOperation(prefix, { ...checks.options(options, SELECTION), table: checks.name(table, "a table") }, true),
+
+  /** @type {(prefix: string, digest: string, options?: Selection) => Condition} */
+  ifDigest: (prefix, digest, options = {}) =>
+    onRange(prefix, options, { digest: checks.text(digest, "a digest", Infinity) }),
+  /** @type {(prefix: string, options?: Selection) => Condition} */
+  ifEmpty: (prefix, options = {}) => onRange(prefix, options, { exists: false }),
+  /** @type {(prefix: string, options?: Selection) => Condition} */
+  ifNotEmpty: (prefix, options = {}) => onRange(prefix, options, { exists: true }),
+
   /** @type {(key: Key, version: unknown) => Condition} */
   ifVersion: (key, version) => onCell(key, { version: checks.version(version) }),
   /** @type {(key: Key) => Condition} */
@@ -128,5 +152,5 @@ export const ops = {
 };
 
 // A function of one argument may be a callback, to which a stream's `map` also passes options.
-checks.refuseSurplus(ops, { put: 3, delete: 2, touch: 3, add: 3, append: 3, merge: 3 });
-checks.refuseSurplus(ops, { ifVersion: 2, ifValue: 2, ifLock: 3 });
+checks.refuseSurplus(ops, { put: 3, delete: 2, touch: 3, add: 3, append: 3, merge: 3, list: 2, keys: 2, rows: 3 });
+checks.refuseSurplus(ops, { ifVersion: 2, ifValue: 2, ifLock: 3, ifDigest: 3, ifEmpty: 2, ifNotEmpty: 2 });

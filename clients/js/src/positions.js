@@ -1,9 +1,18 @@
 // The position of a row on the ring, as the partitioners of a cluster compute it.
 
+import { afterPrefix, endsBy } from "./ranges.js";
 import { encode } from "./values.js";
 import { MAX_BYTES, xxh3 } from "./xxh3.js";
 
+/** @typedef {string | import("./ranges.js").Range | null} Place A row, a range, or something at an unknown position. */
+
 const SLASH = 0x2f;
+const LAST = 2n ** 64n - 1n;
+/** @type {[RegExp, bigint][]} A name's inner and outer folder, each with the bits that it leaves open. */
+const FOLDERS = [
+  [/^.[^/]*\/[^/]*\//s, 0xfffffn],
+  [/^.[^/]*\//s, 0xffffffffffn],
+];
 
 /** @param {Uint8Array} name */
 function inFolders(name) {
@@ -43,4 +52,27 @@ export function position(partitioner, row) {
     default:
       return null;
   }
+}
+
+/** @type {(partitioner: string, range: import("./ranges.js").Range) => bigint | null} */
+function endOfArc(partitioner, { from, to }) {
+  if (partitioner === "ordered" && to !== undefined) return position(partitioner, to);
+  for (const [pattern, open] of partitioner === "folders" ? FOLDERS : []) {
+    const folder = pattern.exec(from)?.[0];
+    if (!folder || !endsBy(to, afterPrefix(folder))) continue;
+    const within = position(partitioner, folder);
+    return within === null ? null : within | open;
+  }
+  return LAST;
+}
+
+/** @type {(partitioner: string, places: Place[]) => bigint | null} The shard there decides a transaction. */
+export function lastPosition(partitioner, places) {
+  let last = 0n;
+  for (const place of places) {
+    const found = typeof place === "string" ? position(partitioner, place) : place && endOfArc(partitioner, place);
+    if (found === null) return null;
+    if (found > last) last = found;
+  }
+  return last;
 }

@@ -5,6 +5,7 @@ import { jsonOf } from "./connection.js";
 import { BatchFailed, LeaseLost, QuoringError } from "./errors.js";
 import { Failure, isLeaseGone, ofProblem } from "./failures.js";
 import { Condition, Operation } from "./ops.js";
+import { cellOf, ListOperation, Range } from "./ranges.js";
 import { encode, Result, stringify } from "./values.js";
 
 /** @typedef {import("./view.js").View} View */
@@ -14,7 +15,7 @@ import { encode, Result, stringify } from "./values.js";
 
 const MAX_BODY_BYTES = 32 << 20;
 export const MAX_BATCH_OPERATIONS = 10_000;
-const MAX_TRANSACTION_ITEMS = 1000;
+export const MAX_TRANSACTION_ITEMS = 1000;
 export const WRITE = ["signal", "idempotencyKey"];
 
 /** @type {(method: string, path: string, text: string) => Request} */
@@ -53,26 +54,50 @@ function keyedIfWrite(view, request, operations, options) {
   // A key would make a snapshot leave a record.
   if (operations.every(({ kind }) => kind === "get")) return { ...request, signal: options.signal };
   request.hasLease = operations.some((operation) => "lease" in operation.options);
+  request.hasRandomKey = options.idempotencyKey === undefined;
   return view.connection.keyed(request, options);
 }
 
-/** @type {(operations: Operation[]) => string} */
+/** @type {(operations: (Operation | ListOperation)[]) => string} */
 const textOf = (operations) => `[${operations.map((operation) => operation.toText()).join(",")}]`;
 
-/** @type {(view: View, items: unknown[], options: WriteOptions) => Promise<(Result | null)[]>} */
+/** @type {(item: Condition | Operation | ListOperation) => string | Range | null} A lease's row is not known. */
+function placeOf(item) {
+  if (item instanceof ListOperation) return new Range(item.bounds);
+  if (item instanceof Operation) return (item.options.lease ?? "keep") === "keep" ? cellOf(item.key)[1] : null;
+  const members = /** @type {Members} */ (item.members);
+  return members.lease ? null : (members.key ?? members.row ?? new Range(members));
+}
+
+/** @type {(view: View, items: unknown[], options: WriteOptions) => Promise<any>} Each item implies its result. */
 export async function txn(view, items, options) {
+  const operations = items.filter((item) => !(item instanceof Condition));
+  return (await outcomesOfTxn(view, items, options)).map((result, index) => {
+    const list = operations[index];
+    if (!result || !(list instanceof ListOperation)) return result && new Result(result);
+    return { items: list.itemsOf(list.rowsIn(result)), digest: result.digest, more: result.more };
+  });
+}
+
+/**
+ * Returns the JSON of each operation's result, and `null` for a missing cell.
+ * @type {(view: View, items: unknown[], options: WriteOptions) => Promise<(Members | null)[]>}
+ */
+export async function outcomesOfTxn(view, items, options) {
   if (items.length > MAX_TRANSACTION_ITEMS) {
     throw new RangeError(`a transaction has ${items.length} items, and may have ${MAX_TRANSACTION_ITEMS}`);
   }
   const conditions = items.flatMap((item) => (item instanceof Condition ? [item] : []));
-  const others = items.filter((item) => !(item instanceof Condition));
-  const operations = operationsIn(view, others, "a condition or an operation");
+  const operations = /** @type {(Operation | ListOperation)[]} */ (items.filter((it) => !(it instanceof Condition)));
+  const others = operations.filter((item) => !(item instanceof ListOperation));
+  const onCells = operationsIn(view, others, "a condition or an operation");
   const text = `{"if":[${conditions.map(({ members }) => stringify(members)).join(",")}],"then":${textOf(operations)}}`;
+  const request = { ...jsonRequest("POST", "/txn", text), places: [...conditions, ...operations].map(placeOf) };
   try {
-    const answer = await view.send(keyedIfWrite(view, jsonRequest("POST", "/txn", text), operations, options));
+    const answer = await view.send(keyedIfWrite(view, request, onCells, options));
     /** @type {Members[]} */
     const results = jsonOf(answer).results;
-    return results.map((result) => (result.status === 200 ? new Result(result) : null));
+    return results.map((result) => (result.status === 200 ? result : null));
   } catch (thrown) {
     if (!(thrown instanceof Failure)) throw thrown;
     const failed = thrown.problem?.failed;
@@ -92,7 +117,7 @@ export async function outcomesOfBatch(view, items, options) {
   if (items.length > MAX_BATCH_OPERATIONS) {
     throw new RangeError(`a batch has ${items.length} operations, and may have ${MAX_BATCH_OPERATIONS}`);
   }
-  const operations = operationsIn(view, items, "an operation");
+  const operations = operationsIn(view, items, "an operation on a cell");
   const request = keyedIfWrite(view, jsonRequest("POST", "/batch", textOf(operations)), operations, options);
   /** @type {(Members | Failure | null)[]} */
   let latest = [];

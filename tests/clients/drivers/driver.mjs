@@ -18,6 +18,30 @@ async function bare(op, key) {
   if (response.status !== 200 || !(await response.arrayBuffer())) throw new Error(`status ${response.status}`);
 }
 
+class Unequal extends Error {
+  name = "Unequal";
+}
+
+async function takeSteps(tx, steps, run) {
+  const seen = [];
+  for (const { do: step, key, value, prefix, limit, reverse, ttl, runs, count } of steps) {
+    if (step === "stop_at" && seen.at(-1).length >= count) break;
+    await {
+      get: async () => seen.push(shown((await tx.get(key))?.value ?? null)),
+      list: async () => seen.push((await tx.list(prefix, { limit, reverse })).map((it) => [it.key, shown(it.value)])),
+      put: () => tx.put(key, bytesOf(value), { ttl: ttl && ttl * 1000 }),
+      delete: () => tx.delete(key),
+      increment: async () => tx.put(key, `${((await tx.get(key))?.number ?? 0n) + 1n}`),
+      outside: () => run <= runs && (value === null ? db.delete(key) : db.put(key, bytesOf(value))),
+      stop_at() {},
+      compare() {
+        if (JSON.stringify(seen.at(-1)) !== JSON.stringify(seen.at(-2))) throw new Unequal("two reads differ");
+      },
+    }[step]();
+  }
+  return { runs: run, seen };
+}
+
 const calls = {
   async connect({ servers, timeout, token_file: tokenFile, discover, straight_to_leaders: straightToLeaders }) {
     await db?.close();
@@ -37,6 +61,10 @@ const calls = {
   async swap({ key, value, version }) {
     const [result] = await db.txn(ops.ifVersion(key, BigInt(version)), ops.put(key, bytesOf(value)));
     return `${result.version}`;
+  },
+  transact({ steps, fenced }) {
+    let runs = 0;
+    return (fenced ? held : db).transact((tx) => takeSteps(tx, steps, ++runs));
   },
   async list({ prefix }) {
     const keys = [];
@@ -114,7 +142,7 @@ for await (const line of createInterface({ input: process.stdin })) {
   try {
     console.log(JSON.stringify({ result: await calls[command.call](command) }));
   } catch (error) {
-    const kind = error instanceof QuoringError ? error.name : "BadInput";
+    const kind = error instanceof QuoringError || error instanceof Unequal ? error.name : "BadInput";
     console.log(JSON.stringify({ error: kind, text: error.message, idempotency_key: error.idempotencyKey }));
   }
 }

@@ -1,0 +1,137 @@
+// What one run of a function has read from the store, and the conditions under which all of it still holds.
+//
+// Answers arrive in any order, so each is compared with all earlier ones. A range's digest can then stand for the
+// cells and the smaller ranges within it.
+
+import { get } from "../cells.js";
+import { Conflict } from "../errors.js";
+import { Condition, ops } from "../ops.js";
+import { keyOf, Range } from "../ranges.js";
+import { MAX_TRANSACTION_ITEMS, outcomesOfTxn } from "../transactions.js";
+import { Entry } from "../values.js";
+
+/** @typedef {import("../ranges.js").Cell} Cell */
+/** @typedef {import("../ranges.js").ListOperation} ListOperation */
+/** @typedef {import("../../types.js").Entry} Stored */
+/** @typedef {import("../../types.js").Row} Row */
+
+const MAX_RANGES = 100;
+
+/** @type {(cell: Cell) => string} */
+export const idOf = (cell) => JSON.stringify(cell);
+
+export class Reads {
+  /** Each request shows one instant. */
+  requests = 0;
+  /** @type {Conflict | null} Set once two answers have contradicted each other. */
+  conflict = null;
+  /** @type {Map<string, { cell: Cell, version: bigint }>} An absent cell has version 0. */
+  #seen = new Map();
+  /** @type {{ cell: Cell, version: bigint }[]} The cells outside all ranges. */
+  #single = [];
+  /** @type {{ range: Range, condition: Condition }[]} */
+  #ranges = [];
+  /** @type {Map<string, Stored | Promise<Stored | null>>} */
+  #entries = new Map();
+  /** @type {Map<string, Promise<Row[]>>} */
+  #lists = new Map();
+  /** @type {{ cells: Cell[], entries: Promise<(Stored | null)[]> } | null} */
+  #unsent = null;
+  #view;
+
+  /** @param {import("../view.js").View} view */
+  constructor(view) {
+    this.#view = view;
+  }
+
+  conditions() {
+    const onCells = this.#single.map(({ cell, version }) => ops.ifVersion(keyOf(cell), version));
+    return [...onCells, ...this.#ranges.map(({ condition }) => condition)];
+  }
+
+  /** @type {(cell: Cell) => bigint | undefined} Returns `undefined` if no read has covered the cell. */
+  versionOf(cell) {
+    return this.#seen.get(idOf(cell))?.version ?? (this.#ranges.some(({ range }) => range.has(cell)) ? 0n : undefined);
+  }
+
+  /** @type {(cell: Cell) => Promise<Stored | null>} Calls without an `await` between them share one snapshot. */
+  async get(cell) {
+    if (this.versionOf(cell) === 0n) return null;
+    let entry = this.#entries.get(idOf(cell));
+    if (!entry) {
+      const cells = this.#unsent?.cells ?? [];
+      this.#unsent ??= { cells, entries: Promise.resolve().then(() => this.#fetchCells(cells)) };
+      const index = cells.push(cell) - 1;
+      entry = this.#unsent.entries.then((entries) => entries[index]);
+      this.#entries.set(idOf(cell), entry);
+    }
+    return entry;
+  }
+
+  /** @param {ListOperation} list */
+  list(list) {
+    const rows = this.#lists.get(list.toText()) ?? this.#fetchRows(list);
+    this.#lists.set(list.toText(), rows);
+    return rows;
+  }
+
+  /** @type {(cells: Cell[]) => Promise<(Stored | null)[]>} */
+  async #fetchCells(cells) {
+    this.#unsent = null;
+    this.requests++;
+    const entries =
+      cells.length === 1
+        ? [await get(this.#view, keyOf(cells[0]), undefined)]
+        : (await outcomesOfTxn(this.#view, cells.map(ops.get), {})).map((it, at) => it && new Entry(cells[at][1], it));
+    const found = cells.map((cell, at) => ({ cell, version: entries[at]?.version ?? 0n }));
+    const added = found.filter(({ cell }) => this.versionOf(cell) === undefined);
+    this.#accept(found, [...this.#single, ...added], this.#ranges);
+    return entries;
+  }
+
+  /** @param {ListOperation} list */
+  async #fetchRows(list) {
+    this.requests++;
+    const result = (await outcomesOfTxn(this.#view, [list], {}))[0] ?? {};
+    const [rows, range] = [list.rowsIn(result), new Range(list.bounds)];
+    if (result.more && list.reverse) range.from = rows[rows.length - 1].name;
+    else if (result.more) range.to = `${rows[rows.length - 1].name}\0`;
+
+    /** @type {Map<string, { cell: Cell, version: bigint, entry?: Stored }>} */
+    const found = new Map();
+    for (const [id, { cell }] of this.#seen) if (range.has(cell)) found.set(id, { cell, version: 0n });
+    for (const { name, columns } of rows) {
+      for (const [column, entry] of columns) {
+        /** @type {Cell} */
+        const cell = [range.table ?? "kv", name, column];
+        found.set(idOf(cell), { cell, version: entry.version, entry });
+      }
+    }
+    const ranges = this.#ranges.filter((other) => !range.contains(other.range));
+    if (!ranges.some((other) => other.range.contains(range))) {
+      ranges.push({ range, condition: new Condition({ ...list.bounds, digest: result.digest }) });
+    }
+    const single = this.#single.filter(({ cell }) => !range.has(cell));
+    this.#accept([...found.values()], single, ranges);
+    for (const [id, { entry }] of found) if (entry && list.values) this.#entries.set(id, entry);
+    return rows;
+  }
+
+  /**
+   * Records an answer, unless it contradicts an earlier one, or one transaction could not validate them all.
+   * @param {{ cell: Cell, version: bigint }[]} found
+   * @param {{ cell: Cell, version: bigint }[]} single
+   * @param {{ range: Range, condition: Condition }[]} ranges
+   */
+  #accept(found, single, ranges) {
+    const changed = found.find(({ cell, version }) => (this.versionOf(cell) ?? version) !== version);
+    if (changed) this.conflict ??= new Conflict(`the cell ${idOf(changed.cell)} has changed between two reads`);
+    if (this.conflict) throw this.conflict;
+    if (ranges.length > MAX_RANGES) throw new RangeError(`a function may read ${MAX_RANGES} ranges`);
+    if (single.length + ranges.length > MAX_TRANSACTION_ITEMS) {
+      throw new RangeError(`a function may read ${MAX_TRANSACTION_ITEMS} cells and ranges; a list counts as one`);
+    }
+    for (const seen of found) this.#seen.set(idOf(seen.cell), seen);
+    [this.#single, this.#ranges] = [single, ranges];
+  }
+}

@@ -1,0 +1,167 @@
+// What only the functions of the JavaScript client have: concurrent reads, signals, and strings in UTF-16. The tests
+// use the node of `quoring/testing`.
+
+import assert from "node:assert/strict";
+import { after, test } from "node:test";
+import { connect, ops } from "../../clients/js/src/node/index.js";
+import { startNode } from "../../clients/js/src/node/testing.js";
+import { lastPosition, position } from "../../clients/js/src/positions.js";
+import { Range } from "../../clients/js/src/ranges.js";
+
+const binary = process.env.CLIENTS_QUORING;
+const { url, db, stop } = await startNode({ binary });
+after(stop);
+
+/** Returns a client, and the requests that it has sent apart from probes. */
+function recorded() {
+  const sent = [];
+  function send(target, init) {
+    if (init.headers?.Prefer) sent.push({ target, ...init });
+    return fetch(target, init);
+  }
+  return [connect(url, { fetch: send }), sent];
+}
+
+test("a test's node is its own, ends, and says why it does not start", async () => {
+  const other = await startNode({ binary });
+  assert.deepEqual([await db.add("own"), await other.db.add("own")], [1n, 1n]);
+  await Promise.all([other.stop(), other.stop()]);
+  await assert.rejects(fetch(other.url));
+  await assert.rejects(startNode({ binary: "quoring-absent" }), /on the PATH/);
+  await assert.rejects(startNode({ binary: process.execPath }), /has ended:.*serve/s);
+});
+
+test("concurrent gets share one snapshot, and show only earlier writes", async () => {
+  await db.put("both/a", "1");
+  const [client, sent] = recorded();
+  const texts = await client.transact(async (tx) => {
+    const [a] = await Promise.all(["both/a", "both/b", ["kv", "both/a", "value"]].map(tx.get));
+    a.value.fill(0);
+    return (await tx.getMany(["both/a", "both/b"])).map((entry) => entry?.text);
+  });
+  assert.deepEqual([texts, sent.length], [["1", undefined], 1]);
+  await db.transact(async (tx) => {
+    const [entry, list] = [tx.get("both/a"), tx.list("both/")];
+    tx.delete("both/a");
+    assert.deepEqual([(await entry).text, (await list).length, await tx.list("both/")], ["1", 1, []]);
+  });
+});
+
+test("an answer that another has overtaken is a conflict", async () => {
+  let [overtake, runs] = [null, 0];
+  async function send(target, init) {
+    const response = await fetch(target, init);
+    if (target.includes("overtaken") && runs === 1) await overtake();
+    return response;
+  }
+  const entry = await connect(url, { fetch: send }).transact((tx) => {
+    runs++;
+    overtake = () => db.put("overtaken/a", "new").then(() => tx.list("overtaken/"));
+    return tx.get("overtaken/a").catch(() => null);
+  });
+  assert.deepEqual([entry.text, runs], ["new", 2]);
+});
+
+test("work that is not awaited commits no part of a function", async () => {
+  let late;
+  const partly = db.transact((tx) => {
+    tx.put("late/a", "1");
+    late = assert.rejects(async () => tx.put("late/b", `${await tx.get("late/b")}`), /await all work/);
+  });
+  await assert.rejects(partly, /await all work/);
+  await late;
+  await assert.rejects(db.transact((tx) => [tx.get(7), tx.put("late/a", "1")]), TypeError);
+  assert.equal(await db.count("late/"), 0);
+  const [tx, unused] = await db.transact((tx) => [tx, tx.get("late/b"), tx.put("late/a", "1")]);
+  assert.deepEqual([await unused, await db.count("late/")], [null, 1]);
+  await assert.rejects(tx.get("late/a"), /had ended/);
+});
+
+test("a signal ends a function that hangs, and a function's own conflict is not retried", async () => {
+  const hanging = db.transact(() => new Promise(() => {}), { signal: AbortSignal.timeout(1) });
+  await Promise.all([assert.rejects(hanging, { name: "TimeoutError" }), new Promise((end) => setTimeout(end, 2))]);
+  let runs = 0;
+  for (const work of [() => db.put("no", "v", { version: 7 }), (tx) => tx.put("no", "v", { lease: "keep" })]) {
+    await assert.rejects(db.transact((tx) => ++runs && work(tx)), { name: "Conflict" });
+  }
+  assert.equal(runs, 2);
+});
+
+test("a function sees what its commit leaves, in the order of UTF-8", async () => {
+  const names = ["a", "a\0", "\ud7ff", "\uffff", "\u{10000}", "\u{10ffff}"];
+  let seed = 1;
+  function pick(...choices) {
+    seed = (seed * 48271) % 2147483647;
+    return choices[seed % choices.length];
+  }
+  const shown = (rows) =>
+    rows.map(({ name, columns }) => [
+      name,
+      new Map([...columns].map(([column, it]) => [column, [it.text, it.contentType, it.expiresAt !== null]])),
+    ]);
+  for (let round = 0; round < 30; round++) {
+    const bounds = { start: pick("", pick(...names)), end: pick(undefined, undefined, pick(...names)) };
+    const [prefix, options] = [pick("", "", pick(...names)), { ...bounds, reverse: pick(true, false) }];
+    options.limit = pick(1, 2, undefined);
+    const [part, keys, all] = await db.transact(async (tx) => {
+      for (let step = 0; step < 12; step++) {
+        const key = ["model", pick(...names), pick("x", "x", "y")];
+        const put = ["put", "1", { ttl: pick(undefined, undefined, "1h", null) }];
+        const touch = ["touch", pick("1h", null)];
+        const [call, ...rest] = pick(["get"], put, touch, ["delete"], ["add", 2], ["append", "0"]);
+        await tx[call](key, ...rest);
+      }
+      const keys = tx.keys(prefix, { ...options, table: "model" });
+      return Promise.all([tx.rows("model", prefix, options), keys, tx.rows("model")]);
+    });
+    const [storedPart, stored] = await db.txn(ops.rows("model", prefix, options), ops.rows("model"));
+    assert.deepEqual([shown(part), shown(all)], [shown(storedPart.items), shown(stored.items)]);
+    assert.deepEqual(keys, storedPart.items.map(({ name }) => name));
+  }
+});
+
+test("a refused write reaches the caller only from a consistent view", async () => {
+  let runs = 0;
+  await db.transact(async (tx) => {
+    const count = (await tx.get("refused/few")) ? 1 : 1001;
+    if (!runs++) await db.put("refused/few", "yes");
+    for (let number = 0; number < count; number++) tx.put(`refused/${number}`, "1");
+  });
+  assert.equal(runs, 2);
+  const overdraw = (tx) => tx.add("refused/0", -2, { min: 0 });
+  await assert.rejects(db.transact(overdraw), { name: "Refused" });
+  await assert.rejects(db.transact((tx) => overdraw(tx) ?? tx.get("refused/0")), { name: "Refused" });
+  const lists = (tx) => Promise.all(Array.from({ length: 101 }, (_, number) => tx.keys(`refused/${number}/`)));
+  await assert.rejects(db.transact(lists, { timeout: "1m" }), /may read 100 ranges/);
+});
+
+test("a function of a stale view or a session reads linearizably", async () => {
+  const [client, sent] = recorded();
+  const session = client.session();
+  for (const view of [client.stale(), session]) await view.transact((tx) => tx.get("absent"));
+  assert.deepEqual(sent.map(({ target }) => target.includes("consistency")), [false, false]);
+  assert.notEqual(session.sessionToken, "new");
+});
+
+test("plain transactions read and test ranges, keep a TTL, and mark only random keys", async () => {
+  const [client, sent] = recorded();
+  await client.txn(ops.ifEmpty("plain/"), ops.put("plain/a", "1", { ttl: "1h" }));
+  const [{ items, digest, more }] = await client.txn(ops.list("plain/", { limit: 1 }));
+  await client.batch(ops.put("plain/b", "2"));
+  const unchanged = ops.ifDigest("plain/", digest);
+  await client.txn(unchanged, ops.ifNotEmpty("plain/"), ops.put("plain/c", "3"), { idempotencyKey: "mine" });
+  assert.deepEqual(sent.map(({ headers }) => headers.Prefer.includes("random-key")), [true, false, true, false]);
+  await db.put("plain/a", "2", { ttl: "keep" });
+  const [kept] = await db.txn(ops.get("plain/a"));
+  assert.deepEqual([items[0].text, more, kept.expiresAt.getTime()], ["1", true, items[0].expiresAt.getTime()]);
+  await assert.rejects(db.txn(unchanged), { name: "Conflict", failed: unchanged });
+  await assert.rejects(db.batch(ops.list("plain/")), TypeError);
+});
+
+test("the end of a range's arc decides its transaction", () => {
+  const last = (partitioner, bounds) => lastPosition(partitioner, [new Range(bounds)]);
+  assert.equal(last("folders", { prefix: "/a/b/c" }), position("folders", "/a/b/x") | 0xfffffn);
+  assert.equal(last("folders", { from: "a/b/c", to: "a/c" }), position("folders", "a/x") | 0xffffffffffn);
+  assert.equal(last("ordered", { prefix: "a" }), position("ordered", "b"));
+  for (const partitioner of ["folders", "xxh3"]) assert.equal(last(partitioner, { prefix: "a" }), 2n ** 64n - 1n);
+});
