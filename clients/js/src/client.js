@@ -3,7 +3,6 @@
 import * as cells from "./cells.js";
 import * as checks from "./checks.js";
 import { Connection, jsonOf } from "./connection.js";
-import { transact } from "./functions/transact.js";
 import { Gate } from "./gate.js";
 import { checkTtl, grant, Keeper, Lease, leasePath, renewal } from "./lease.js";
 import * as lists from "./lists.js";
@@ -11,6 +10,7 @@ import { acquire, campaign, holding, lockPath } from "./lock.js";
 import { Mirror } from "./mirror.js";
 import { ADD, CONDITIONAL, ops, PUT, UPDATE } from "./ops.js";
 import { Registration } from "./registration.js";
+import { transact } from "./transact.js";
 import { batch, itemsAndOptions, jsonRequest, txn, WRITE } from "./transactions.js";
 import { View } from "./view.js";
 import { untilChanged } from "./waiting.js";

@@ -14,10 +14,10 @@ import {
   Unauthorized,
 } from "./errors.js";
 import { FIRST_PAUSE_MS, isPassing, MAX_PAUSE_MS } from "./failures.js";
-import { transact } from "./functions/transact.js";
 import { checkTtl, Keeper } from "./lease.js";
 import { ops } from "./ops.js";
 import { now, onAbort } from "./time.js";
+import { transact } from "./transact.js";
 import { itemsAndOptions, txn } from "./transactions.js";
 import { encode } from "./values.js";
 import { untilChanged } from "./waiting.js";

@@ -1,13 +1,13 @@
 // Runs a function as a transaction, and again after each conflict.
 
-import * as checks from "../checks.js";
-import { Conflict, LockLost, QuoringError, Unavailable } from "../errors.js";
-import { isPassing, MAX_PAUSE_MS } from "../failures.js";
-import { Condition } from "../ops.js";
-import { now } from "../time.js";
-import { txn } from "../transactions.js";
-import { View } from "../view.js";
+import * as checks from "./checks.js";
+import { Conflict, LockLost, QuoringError, Unavailable } from "./errors.js";
+import { isPassing, MAX_PAUSE_MS } from "./failures.js";
+import { Condition } from "./ops.js";
 import { Run } from "./run.js";
+import { now } from "./time.js";
+import { txn } from "./transactions.js";
+import { View } from "./view.js";
 
 const FIRST_PAUSE_MS = 4;
 /** A commit that began with less time would often end in doubt. */
@@ -39,7 +39,7 @@ class TimedView extends View {
  * Commits a run, or validates its reads. It throws `Conflict` only if the function must run again.
  * @template T
  * @param {TimedView} view
- * @param {(tx: import("../../types.js").Transaction) => T | Promise<T>} work
+ * @param {(tx: import("../types.js").Transaction) => T | Promise<T>} work
  * @param {typeof txn | undefined} fenced
  * @returns {Promise<{ result: T } | { error: unknown }>}
  */
@@ -68,8 +68,8 @@ async function attempt(view, work, fenced) {
 /**
  * @template T
  * @param {View} base
- * @param {(tx: import("../../types.js").Transaction) => T | Promise<T>} work
- * @param {import("../../types.js").TransactOptions} options
+ * @param {(tx: import("../types.js").Transaction) => T | Promise<T>} work
+ * @param {import("../types.js").TransactOptions} options
  * @param {typeof txn} [fenced] Sends a transaction with the condition of a lock.
  * @returns {Promise<T>}
  */

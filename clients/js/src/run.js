@@ -1,16 +1,16 @@
 // One run of a function: the calls of its `tx`, which show the store with the run's own writes on top.
 
-import * as checks from "../checks.js";
-import { ops } from "../ops.js";
-import { cellOf, MAX_LIMIT, Range } from "../ranges.js";
-import { unlessAborted } from "../time.js";
-import { compareNames } from "../values.js";
+import * as checks from "./checks.js";
+import { ops } from "./ops.js";
+import { cellOf, MAX_LIMIT, Range } from "./ranges.js";
 import { idOf, Reads } from "./reads.js";
+import { unlessAborted } from "./time.js";
+import { compareNames } from "./values.js";
 import { entryAfter, followedBy, keepingLifetime, replaces } from "./writes.js";
 
-/** @typedef {import("../ops.js").Operation} Operation */
-/** @typedef {import("../../types.js").Transaction} Transaction */
-/** @typedef {import("../../types.js").Entry} Stored */
+/** @typedef {import("./ops.js").Operation} Operation */
+/** @typedef {import("../types.js").Transaction} Transaction */
+/** @typedef {import("../types.js").Entry} Stored */
 
 const ARGUMENTS = { getMany: 1, list: 2, keys: 2, rows: 3, put: 3, delete: 1, touch: 2, add: 3, append: 2 };
 
@@ -24,7 +24,7 @@ export class Run {
   #hasEnded = false;
   #maxValue;
 
-  /** @param {import("../view.js").View} view */
+  /** @param {import("./view.js").View} view */
   constructor(view) {
     this.reads = new Reads(view);
     this.#maxValue = view.connection.maxValue;
@@ -110,7 +110,7 @@ export class Run {
     this.#writes.set(idOf(cell), keepsLifetime ? keepingLifetime(earlier, write, wasRead) : followedBy(earlier, write));
   }
 
-  /** @param {import("../../types.js").Key} key */
+  /** @param {import("../types.js").Key} key */
   async #get(key) {
     const cell = cellOf(checks.key(key));
     const writes = this.#writes.get(idOf(cell)) ?? [];
@@ -118,7 +118,7 @@ export class Run {
     return entryAfter(cell[1], isOwn ? null : await this.reads.get(cell), writes, true);
   }
 
-  /** @param {import("../ranges.js").ListOperation} list */
+  /** @param {import("./ranges.js").ListOperation} list */
   async #list(list) {
     const [{ limit = Infinity, reverse, values }, range] = [list, new Range(list.bounds)];
     const own = [...this.#writes.values()].filter(([{ key }]) => range.has(cellOf(key)));

@@ -1,10 +1,10 @@
 // The writes that a function has buffered for one cell, and how the cell looks after them.
 
-import { Refused } from "../errors.js";
-import { Entry, encode } from "../values.js";
+import { Refused } from "./errors.js";
+import { Entry, encode } from "./values.js";
 
-/** @typedef {import("../ops.js").Operation} Operation */
-/** @typedef {import("../../types.js").Entry} Stored */
+/** @typedef {import("./ops.js").Operation} Operation */
+/** @typedef {import("../types.js").Entry} Stored */
 
 const INTEGER = /^[ \t\n\f\r]*[+-]?\d+[ \t\n\f\r]*$/;
 

@@ -3,17 +3,17 @@
 // Answers arrive in any order, so each is compared with all earlier ones. A range's digest can then stand for the
 // cells and the smaller ranges within it.
 
-import { get } from "../cells.js";
-import { Conflict } from "../errors.js";
-import { Condition, ops } from "../ops.js";
-import { keyOf, Range } from "../ranges.js";
-import { MAX_TRANSACTION_ITEMS, outcomesOfTxn } from "../transactions.js";
-import { Entry } from "../values.js";
+import { get } from "./cells.js";
+import { Conflict } from "./errors.js";
+import { Condition, ops } from "./ops.js";
+import { keyOf, Range } from "./ranges.js";
+import { MAX_TRANSACTION_ITEMS, outcomesOfTxn } from "./transactions.js";
+import { Entry } from "./values.js";
 
-/** @typedef {import("../ranges.js").Cell} Cell */
-/** @typedef {import("../ranges.js").ListOperation} ListOperation */
-/** @typedef {import("../../types.js").Entry} Stored */
-/** @typedef {import("../../types.js").Row} Row */
+/** @typedef {import("./ranges.js").Cell} Cell */
+/** @typedef {import("./ranges.js").ListOperation} ListOperation */
+/** @typedef {import("../types.js").Entry} Stored */
+/** @typedef {import("../types.js").Row} Row */
 
 const MAX_RANGES = 100;
 
@@ -39,7 +39,7 @@ export class Reads {
   #unsent = null;
   #view;
 
-  /** @param {import("../view.js").View} view */
+  /** @param {import("./view.js").View} view */
   constructor(view) {
     this.#view = view;
   }
