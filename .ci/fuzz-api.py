@@ -10,6 +10,10 @@ BEYOND_SCHEMAS = (
     "specify either 'key' or 'row'",
     "a name must have 1 to 1024 bytes",
     "file:///absolute/path or s3://bucket/prefix",
+    "none that a list has returned",
+    "needs POST /txn",
+    "can keep its 'ttl'",
+    "lists and conditions on ranges together",
     "recover the coordinators first",
 )
 

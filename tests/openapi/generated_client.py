@@ -87,4 +87,13 @@ results = call("batches.post_txn", body=transfer).parsed.results
 assert [result.value for result in results] == ["7", "3"], results
 again = call("batches.post_txn", body=transfer)
 assert (again.status_code, again.parsed.failed.index) == (412, 0), again
+
+lists = [models.ListRange(prefix="generated/", limit=1), models.ListRange(table="generated")]
+head, table = call("batches.post_txn", body=models.Transaction(then=lists)).parsed.results
+assert (head.keys[0].value, head.more, table.rows[0].row) == ("7", True, "r"), (head, table)
+swap = models.Transaction(
+    if_=[models.IfRangeDigest(prefix="generated/", digest=head.digest), models.IfRangeExists(table="no", exists=False)],
+    then=[models.PutKey(key="generated/a", value="8", ttl="keep")],
+)
+assert [call("batches.post_txn", body=swap).status_code for _ in range(2)] == [200, 412]
 assert call("keys.delete_kv", prefix="generated/").parsed.deleted == 3

@@ -269,6 +269,13 @@ async fn the_document_describes_folders_counts_updates_and_failures() {
     check("POST", "/txn", node.post("/txn", &json!({"then": refused})), 409).await;
     let failing = json!({"if": [{"key": "described/a", "exists": false}]});
     check("POST", "/txn", node.post("/txn", &failing), 412).await;
+    let ranges = json!({"if": [{"prefix": "described/", "exists": true}], "then": [
+        {"op": "list", "prefix": "described/", "limit": 1},
+        {"op": "list", "table": "kv", "prefix": "described/", "reverse": true, "values": false},
+        {"op": "put", "key": "described/a", "value": "1", "ttl": "keep"},
+    ]});
+    assert_eq!(find_mismatch(&document, &document["components"]["schemas"]["Transaction"], &ranges), None);
+    check("POST", "/txn", node.post("/txn", &ranges), 200).await;
 }
 
 /// The walk above knows no lease and no position, so it sees few of these answers.

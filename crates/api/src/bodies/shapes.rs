@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde_json::{Map, Value};
 
-use super::data::{Column, Listed};
+use super::data::{Column, Listed, RowWithColumns};
 use crate::{
     command::{MAX_BATCH_OPS, MAX_NAME_BYTES, Version},
     error::Outcome,
     schema::{
         forms::{Base64, ContentType, Name, NewTtl, Time, Ttl, UtcTime},
-        open,
+        open, patterns,
     },
     transaction::MAX_TXN_ITEMS,
 };
@@ -245,6 +245,11 @@ struct Members<Target, Type, Lifetime, Expiry> {
     expires_at: Option<Expiry>,
 }
 
+/// A time to live, such as `90s`. In a transaction, `keep` keeps the cell's expiry.
+#[derive(JsonSchema)]
+#[schemars(inline, extend("pattern" = format!("^keep$|{}", patterns::ttl())))]
+struct PutTtl(String);
+
 #[derive(JsonSchema)]
 #[schemars(rename = "Put{T}")]
 struct Put<T> {
@@ -255,7 +260,7 @@ struct Put<T> {
     #[schemars(default, with = "Name")]
     lease: String,
     #[schemars(flatten)]
-    members: Members<T, ContentType, Option<Ttl>, UtcTime>,
+    members: Members<T, ContentType, Option<PutTtl>, UtcTime>,
 }
 
 #[derive(JsonSchema)]
@@ -268,7 +273,7 @@ struct PutBytes<T> {
     #[schemars(default, with = "Name")]
     lease: String,
     #[schemars(flatten)]
-    members: Members<T, ContentType, Option<Ttl>, UtcTime>,
+    members: Members<T, ContentType, Option<PutTtl>, UtcTime>,
 }
 
 #[derive(JsonSchema)]
@@ -365,7 +370,56 @@ pub struct Transaction {
     #[schemars(default, length(max = MAX_TXN_ITEMS))]
     r#if: Vec<Condition>,
     #[schemars(default, length(max = MAX_TXN_ITEMS))]
-    then: Vec<Operation>,
+    then: Vec<TxnOperation>,
+}
+
+#[derive(JsonSchema)]
+#[schemars(inline, untagged)]
+enum TxnOperation {
+    Cell(Operation),
+    Range(ListRange),
+}
+
+#[derive(JsonSchema)]
+struct Bounds {
+    /// Without a table, the range consists of flat keys.
+    #[schemars(default, with = "Name")]
+    table: String,
+    /// Only names with this prefix.
+    #[schemars(default, length(max = MAX_NAME_BYTES))]
+    prefix: String,
+    /// The first name, inclusive.
+    #[schemars(default, length(max = MAX_NAME_BYTES))]
+    from: String,
+    /// The end of the range of names, exclusive.
+    #[schemars(default, length(max = MAX_NAME_BYTES))]
+    to: String,
+}
+
+#[derive(JsonSchema)]
+struct Listing {
+    #[schemars(flatten)]
+    bounds: Bounds,
+    #[schemars(default, extend("const" = "name", "default" = "name"))]
+    order: String,
+    /// Whether to list by descending names.
+    #[schemars(default)]
+    reverse: bool,
+    /// Maximum number of keys or rows. Without it, the list has the whole range.
+    #[schemars(default, range(min = 1, max = 10_000))]
+    limit: u32,
+    /// Whether cells include their values, as they do by default.
+    #[schemars(default)]
+    values: bool,
+}
+
+/// Lists a range by name, as it was before the transaction's writes.
+#[derive(JsonSchema)]
+struct ListRange {
+    #[schemars(extend("const" = "list", "default" = "list"))]
+    op: String,
+    #[schemars(flatten)]
+    listing: Listing,
 }
 
 #[derive(JsonSchema)]
@@ -381,6 +435,26 @@ enum Condition {
     CellBytes(IfBytes<Cell>),
     Lease(IfLease),
     Lock(IfLock),
+    RangeDigest(IfRangeDigest),
+    RangeExists(IfRangeExists),
+}
+
+/// The range is as a list has read it. Repeat the list's table and bounds; its other members have no effect.
+#[derive(JsonSchema)]
+struct IfRangeDigest {
+    /// The digest in the list's result.
+    digest: String,
+    #[schemars(flatten)]
+    listing: Listing,
+}
+
+/// The range has a cell, or has none. Specify a table or a bound; an empty prefix selects all flat keys.
+#[derive(JsonSchema)]
+#[schemars(extend("minProperties" = 2))]
+struct IfRangeExists {
+    exists: bool,
+    #[schemars(flatten)]
+    bounds: Bounds,
 }
 
 /// The lease has not ended.
@@ -436,7 +510,42 @@ struct IfBytes<T> {
 #[derive(JsonSchema)]
 pub struct Applied {
     /// The result of each operation, in their order.
-    results: Vec<OperationResult>,
+    results: Vec<TxnResult>,
+}
+
+#[derive(JsonSchema)]
+#[schemars(inline, untagged)]
+enum TxnResult {
+    Success(Success),
+    Problem(Problem),
+    Keys(RangeKeys),
+    Rows(RangeRows),
+}
+
+/// The flat keys that a transaction has listed.
+#[derive(JsonSchema)]
+struct RangeKeys {
+    keys: Vec<ListedKey>,
+    #[schemars(flatten)]
+    read: RangeRead,
+}
+
+/// The rows that a transaction has listed.
+#[derive(JsonSchema)]
+struct RangeRows {
+    rows: Vec<RowWithColumns>,
+    #[schemars(flatten)]
+    read: RangeRead,
+}
+
+#[derive(JsonSchema)]
+struct RangeRead {
+    #[schemars(extend("const" = 200))]
+    status: u16,
+    /// An opaque text for the condition that the listed part of the range is unchanged.
+    digest: String,
+    /// Whether the list has reached its limit, so that more names may follow.
+    more: bool,
 }
 
 /// The result of each operation of a batch, in their order.

@@ -38,7 +38,7 @@ impl ClusterVersion {
     /// Only served time counts against leases and sessions. Consul's trees may have any size, and a restore
     /// keeps the backup's settings.
     pub const SERVED_TIME: Self = Self(11);
-    /// The map has options: further settings, stored by name.
+    /// The map has options: further settings, stored by name. Transactions read ranges and keep TTLs.
     pub const OPTIONS: Self = Self(12);
 }
 
