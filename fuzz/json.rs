@@ -7,7 +7,10 @@ use quoring_api::{
     command::{Condition, MAX_NAME_BYTES},
     update::Change,
 };
-use quoring_core::auth::DataRight;
+use quoring_core::{
+    auth::DataRight,
+    shard::ranges::{Purpose, Range},
+};
 use serde_json::Value;
 
 use super::texts;
@@ -19,7 +22,7 @@ use crate::{
     http::{
         admin::{limits, tokens::parse_rights},
         data::{
-            batch_ops::{self, Op, OpKind},
+            batch_ops::{self, Op, OpKind, TxnOp},
             message::Message,
             rows::Changes,
             txn_body::{self, Check, Test, Txn},
@@ -61,6 +64,10 @@ const PARSERS: &[Parser] = &[
             r#"{"then":[{"op":"put","key":"k","value":"v","lease":"a"}]}"#,
             r#"{"then":[{"op":"add","key":"k","by":1},{"op":"get","key":"k"}]}"#,
             r#"{"if":[{"key":"k","value":"v"},{"table":"t","row":"r","column":"c","base64":"/w=="}]}"#,
+            r#"{"then":[{"op":"list","prefix":"a/","limit":2},{"op":"put","key":"k","value":"","ttl":"keep"}]}"#,
+            r#"{"then":[{"op":"list","table":"t","from":"a","to":"b","reverse":true,"values":false}]}"#,
+            r#"{"if":[{"prefix":"","exists":false},{"table":"t","from":"a\u0000","exists":true}]}"#,
+            r#"{"if":[{"prefix":"a","order":"name","digest":"EgAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAQEAAQJhYg"}]}"#,
         ])
     }),
 ];
@@ -75,25 +82,32 @@ pub(super) fn plain(input: &[u8]) -> Value {
 fn batch(input: &[u8]) -> bool {
     let Ok(ops) = batch_ops::parse(input, MAX_VALUE_BYTES as u64) else { return false };
     if ops.iter().all(has_plain_patch) {
-        check_ops(&plain(input), &ops);
+        pairs(&plain(input), &ops).for_each(|(sent, op)| check_op(sent, op));
     }
     true
 }
 
 /// No item is dropped, and a condition asks for what was sent.
 fn transaction(input: &[u8]) -> bool {
-    let Ok(Txn { checks, ops }) = txn_body::parse(input, MAX_VALUE_BYTES as u64) else { return false };
-    if !ops.iter().all(has_plain_patch) {
+    let Ok(Txn { checks, then }) = txn_body::parse(input, MAX_VALUE_BYTES as u64) else { return false };
+    if then.iter().any(|op| matches!(op, TxnOp::Cell(op) if !has_plain_patch(op))) {
         return true;
     }
     let sent = plain(input);
     check_members(&sent, &["if", "then"]);
-    check_ops(&sent["then"], &ops);
-    assert_eq!(sent["if"].as_array().map_or(0, Vec::len), checks.len());
-    for (index, test) in checks.iter().enumerate() {
-        let sent = &sent["if"][index];
+    for (sent, op) in pairs(&sent["then"], &then) {
+        match op {
+            TxnOp::Cell(op) => check_op(sent, op),
+            TxnOp::List(list) => check_range(sent, list),
+        }
+    }
+    for (sent, test) in pairs(&sent["if"], &checks) {
         let Check { cell, condition, value } = match test {
             Test::Cell(check) => check,
+            Test::Range(range) => {
+                check_range(sent, range);
+                continue;
+            }
             Test::Lease(lease) => {
                 assert!(sent["lease"] == **lease && sent["lock"].is_null() && sent["token"].is_null());
                 continue;
@@ -123,23 +137,49 @@ fn has_plain_patch(op: &Op) -> bool {
     serde_json::from_slice::<Value>(patch).is_ok()
 }
 
-fn check_ops(sent: &Value, ops: &[Op]) {
-    assert_eq!(sent.as_array().map_or(0, Vec::len), ops.len());
-    for (index, op) in ops.iter().enumerate() {
-        let sent = &sent[index];
-        check_cell(sent, &op.cell);
-        assert_eq!(op.condition == Condition::Always, sent["if_version"].is_null());
-        assert_eq!(sent["op"], op.verb());
-        assert_eq!(sent["lease"].as_str(), op.lease.as_deref());
-        assert!(op.sent_bytes() <= MAX_VALUE_BYTES);
-        match &op.kind {
-            OpKind::Put(value) => {
-                assert_eq!(value.ttl_ms.is_none(), sent["ttl"].is_null());
-                check_value(sent, &value.bytes, value.content_type.as_deref());
-            }
-            OpKind::Update(operand) => check_update(sent, operand),
-            OpKind::Touch(_) | OpKind::Get | OpKind::Delete => {}
+/// Returns each item that was sent, with what has become of it.
+fn pairs<'a, T>(sent: &'a Value, parsed: &'a [T]) -> impl Iterator<Item = (&'a Value, &'a T)> {
+    assert_eq!(sent.as_array().map_or(0, Vec::len), parsed.len());
+    sent.as_array().into_iter().flatten().zip(parsed)
+}
+
+/// A range has the names within its bounds. A digest may narrow it, but never widens it.
+fn check_range(sent: &Value, range: &Range) {
+    assert_eq!(sent["table"].as_str().unwrap_or("kv"), range.table);
+    assert_eq!(sent["table"].is_null(), range.column.is_some());
+    let [prefix, from, to] = ["prefix", "from", "to"].map(|bound| sent[bound].as_str().unwrap_or_default());
+    for name in
+        [prefix, from, to, &range.names.from, "\u{10ffff}"].into_iter().filter(|name| !name.is_empty())
+    {
+        let is_within = name.starts_with(prefix) && name >= from && (to.is_empty() || name < to);
+        assert!(range.names.contains(name) == is_within || (is_within && sent["digest"].is_string()));
+    }
+    match range.purpose {
+        Purpose::Digest(_) => assert!(sent["digest"].is_string() && sent["exists"].is_null()),
+        Purpose::Exists(is_wanted) => assert!(sent["exists"] == is_wanted && sent["digest"].is_null()),
+        purpose => {
+            assert_eq!(sent["op"], "list");
+            assert_eq!(sent["values"] == false, purpose == Purpose::Headers);
+            assert_eq!(sent["reverse"] == true, range.reverse);
+            assert_eq!(sent["limit"].as_f64(), range.limit.map(f64::from));
         }
+    }
+}
+
+fn check_op(sent: &Value, op: &Op) {
+    assert_eq!(sent["ttl"] == "keep", op.keeps_ttl);
+    check_cell(sent, &op.cell);
+    assert_eq!(op.condition == Condition::Always, sent["if_version"].is_null());
+    assert_eq!(sent["op"], op.verb());
+    assert_eq!(sent["lease"].as_str(), op.lease.as_deref());
+    assert!(op.sent_bytes() <= MAX_VALUE_BYTES);
+    match &op.kind {
+        OpKind::Put(value) => {
+            assert_eq!(value.ttl_ms.is_none(), sent["ttl"].is_null() || op.keeps_ttl);
+            check_value(sent, &value.bytes, value.content_type.as_deref());
+        }
+        OpKind::Update(operand) => check_update(sent, operand),
+        OpKind::Touch(_) | OpKind::Get | OpKind::Delete => {}
     }
 }
 

@@ -11,10 +11,12 @@ use quoring_api::{
     update::{Change, Update},
 };
 use quoring_core::{
+    additions::{self, AddedQuery, AnyProposal, AnyQuery},
     config::{Partitioner, Settings},
     coordinator::{self, state::State},
     shard::{
-        self, Shard, cell, keys, machine, query,
+        Shard, cell, keys, machine, query,
+        ranges::{Extension, Purpose, Range},
         view::{Fatal, Overlay},
     },
 };
@@ -42,7 +44,8 @@ const PARSERS: &[Parser] = &[
     (shard_transactions, || {
         let entries = encode(&transaction());
         let queries = codec::samples::<Query>().into_iter().chain([encode(&Query::Names(scan()))]);
-        queries.map(|query| [&entries[..], &query].concat()).collect()
+        let ranged = encode(&(with_ranges(), Query::Names(scan())));
+        queries.map(|query| [&entries[..], &query].concat()).chain([ranged]).collect()
     }),
 ];
 
@@ -93,6 +96,7 @@ enum Entry {
     Step(Step),
     BuildIndex,
     Maintenance,
+    ExtendedStep(Box<(Step, Extension)>),
 }
 
 /// Returns every step of a transaction with updates, of which this shard is a participant and the home.
@@ -129,6 +133,19 @@ fn transaction() -> Vec<(u32, Entry)> {
     (1..).zip(entries).collect()
 }
 
+/// Returns the same steps with a list, a condition on a range, and a kept TTL.
+fn with_ranges() -> Vec<(u32, Entry)> {
+    let range = |table: &str, purpose| Range::new(table.into(), None, NameRange::of_prefix(table), purpose);
+    let mut extension = Extension::default();
+    extension.ranges = vec![range("t", Purpose::Exists(false)), range("\u{1}", Purpose::Values)];
+    (extension.arc, extension.kept_ttls) = (Some(KeyRange::FULL), vec![("a".into(), 1)]);
+    let extend = |(at_ms, entry)| match entry {
+        Entry::Step(step) => (at_ms, Entry::ExtendedStep(Box::new((step, extension.clone())))),
+        other => (at_ms, other),
+    };
+    transaction().into_iter().map(extend).collect()
+}
+
 fn scan() -> NameScan {
     NameScan {
         table: "t".into(),
@@ -152,13 +169,20 @@ fn shard_transactions(input: &[u8]) -> bool {
     let mut records = Records::new();
     for (at_ms, entry) in entries {
         let proposal = match entry {
-            Entry::Command(command) => Proposal::Command(command),
-            Entry::Step(step) => Proposal::Step(step),
-            Entry::BuildIndex => Proposal::BuildIndex,
-            Entry::Maintenance => Proposal::Maintenance,
+            Entry::Command(command) => AnyProposal::Released(Proposal::Command(command)),
+            Entry::Step(step) => AnyProposal::Released(Proposal::Step(step)),
+            Entry::BuildIndex => AnyProposal::Released(Proposal::BuildIndex),
+            Entry::Maintenance => AnyProposal::Released(Proposal::Maintenance),
+            Entry::ExtendedStep(step) => {
+                let snapshot = AnyQuery::Added(AddedQuery::Snapshot(Vec::new(), Box::new(step.1.clone())));
+                additions::read(&records, SHARD, KeyRange::FULL, &snapshot, Timestamp(2))
+                    .expect("no snapshot is fatal");
+                additions::step_proposal(step.0, step.1)
+            }
         };
         let (mut run, mut changed) = (machine::CommandRun::new(SHARD), Overlay::new(&records));
-        let applied = shard::apply(&mut run, &mut changed, proposal, Timestamp(at_ms.into()).into());
+        let applied =
+            additions::apply_proposal(&mut run, &mut changed, proposal, Timestamp(at_ms.into()).into());
         assert!(applied.is_ok(), "an entry is fatal: {applied:?}");
         run.finish(&mut changed);
         changed.into_writes().0.into_iter().for_each(|(key, value)| store(&mut records, key, value));

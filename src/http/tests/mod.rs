@@ -18,6 +18,7 @@ mod rows;
 mod server;
 mod sessions;
 mod txn;
+mod txn_ranges;
 mod updates;
 mod watches;
 

@@ -1,5 +1,6 @@
 //! `POST /txn`, from socket to model and back.
 
+use quoring_api::format::ClusterVersion;
 use serde_json::json;
 
 use super::{
@@ -10,14 +11,14 @@ use super::{
 /// A key in each of the [`QUARTERS`] of an ordered ring, but the third, where no UTF-8 begins.
 const KEYS: [&str; 3] = ["0", "a", "é"];
 
-async fn ordered() -> Server {
+pub(super) async fn ordered() -> Server {
     let server = Server::over(Model::new(Partitioner::Ordered, &QUARTERS)).await;
     server.model.build_indexes();
     server
 }
 
 impl Server {
-    async fn txn(&self, body: Value) -> Response {
+    pub(super) async fn txn(&self, body: Value) -> Response {
         self.post("/txn", &body.to_string()).await
     }
 
@@ -28,7 +29,7 @@ impl Server {
 }
 
 /// Returns one member of each result.
-fn member(response: &Response, name: &str) -> Value {
+pub(super) fn member(response: &Response, name: &str) -> Value {
     assert_eq!(response.status, 200, "{}", response.text());
     response.json()["results"].as_array().unwrap().iter().map(|result| result[name].clone()).collect()
 }
@@ -114,6 +115,68 @@ async fn a_key_covers_the_whole_transaction() {
     // This one has no shard in common with the first.
     send("credit", json!([add("a", 5)])).await.problem(422);
     assert_eq!(server.values().await, json!(["5", null, "5"]));
+}
+
+#[tokio::test]
+async fn a_reused_key_applies_nothing_and_leaves_nothing_locked() {
+    let server = ordered().await;
+    let send = async |ops: Value| {
+        let body = json!({ "then": ops }).to_string();
+        server.send("POST", "/txn", &[("idempotency-key", "k")], body.as_bytes()).await
+    };
+    send(json!([add("0", 0)])).await.ok();
+    for ops in [json!(KEYS.map(|key| add(key, 5))), json!([{ "op": "list" }, add("a", 5)])] {
+        send(ops).await.problem(422);
+        // The model settles no overdue intent, so a lock that was left would stay.
+        server.txn(json!({ "then": KEYS.map(|key| add(key, 1)) })).await.ok();
+    }
+    assert_eq!(server.values().await, json!(["2", "2", "2"]));
+}
+
+#[tokio::test]
+async fn a_random_key_is_not_claimed_and_applies_once() {
+    let ops = json!([add("0", 1), add("é", 1)]);
+    for (path, body) in [("/txn", json!({ "then": ops }).to_string()), ("/batch", ops.to_string())] {
+        for (prefer, proposals) in [("handling=strict", 3), ("handling=strict, random-key", 2)] {
+            let (server, headers) = (ordered().await, [("idempotency-key", "k"), ("prefer", prefer)]);
+            let first = server.send("POST", path, &headers, body.as_bytes()).await.ok();
+            assert_eq!(server.model.proposals(), proposals, "{path} {prefer}");
+            assert_eq!(server.send("POST", path, &headers, body.as_bytes()).await.text(), first.text());
+            assert_eq!(server.values().await, json!(["1", null, "1"]));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_put_can_keep_the_expiry_from_before_the_transaction() {
+    let server = ordered().await;
+    let keep = |key: &str| json!({ "op": "put", "key": key, "value": "new", "ttl": "keep" });
+    let gets = json!({ "then": KEYS.map(|key| json!({ "op": "get", "key": key })) });
+    server.put("/kv/0?ttl=10s", b"old").await.ok();
+    server.put("/kv/a", b"old").await.ok();
+    let before = member(&server.txn(gets.clone()).await, "expires_at");
+    for ops in [json!(KEYS.map(keep)), json!([keep("0")]), json!([{ "op": "delete", "key": "0" }, keep("0")])]
+    {
+        server.model.advance_ms(3_000);
+        server.txn(json!({ "then": ops })).await.ok();
+        assert_eq!(member(&server.txn(gets.clone()).await, "expires_at"), before, "{ops}");
+    }
+    server.model.advance_ms(2_000);
+    assert_eq!(server.values().await, json!([null, "new", "new"]));
+    server.txn(json!({ "then": [keep("0")] })).await.ok();
+    assert_eq!(server.get("/kv/0").await.ok().header("quoring-expires"), None);
+
+    for bad in [
+        json!({ "op": "touch", "key": "a", "ttl": "keep" }),
+        json!({ "op": "add", "key": "a", "by": 1, "ttl": "keep" }),
+        json!({ "op": "put", "key": "a", "value": "", "ttl": "keep", "expires_at": "2030-01-01T00:00:00Z" }),
+    ] {
+        server.txn(json!({ "then": [bad] })).await.problem(400);
+    }
+    server.post("/batch", &json!([keep("a")]).to_string()).await.problem(400);
+    server.put("/kv/a?ttl=keep", b"").await.problem(400);
+    server.model.set(|settings| settings.version = ClusterVersion::SERVED_TIME);
+    server.txn(json!({ "then": [keep("a")] })).await.problem(409);
 }
 
 #[tokio::test]

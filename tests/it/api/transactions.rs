@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use crate::harness::{Call, Cluster, HEAL, Http, Response, check_by_name, eventually, statuses};
+use crate::harness::{
+    Call, Cluster, HEAL, Http, Response, Spec, check_by_name, eventually, granted, new_lease, statuses,
+};
 
 /// Returns a key in each shard.
 pub(super) async fn spread(cluster: &Cluster, prefix: &str) -> Vec<String> {
@@ -360,4 +362,60 @@ async fn one_key_covers_the_whole_transaction() {
         txn(node, &[], &add(1)).await.is(200);
         assert_eq!(results(keyed(node, "read", &[], &gets(&keys))).await, snapshot);
     }
+}
+
+#[tokio::test]
+async fn one_of_the_writers_that_have_read_a_range_wins() {
+    let cluster = Cluster::shared().await;
+    let (prefix, keys) = ("txn-range/", spread(cluster, "txn-range/").await);
+    let list = [json!({"op": "list", "prefix": prefix})];
+    let mut condition = [json!({"prefix": prefix, "exists": false})];
+    for round in ["first", "second"] {
+        let writers = keys.chunks(1).zip(cluster.each().cycle());
+        let write = |(key, node)| txn(node, &condition, &puts(key, round)).into_future();
+        let mut statuses: Vec<_> = join_all(writers.map(write)).await.iter().map(|it| it.status).collect();
+        statuses.sort_unstable();
+        assert_eq!(statuses, [200, 412, 412, 412]);
+        let listed = results(txn(cluster.any(), &[], &list)).await[0].take();
+        assert_eq!(listed["keys"].as_array().unwrap().iter().filter(|key| key["value"] == round).count(), 1);
+        condition = [json!({"prefix": prefix, "digest": listed["digest"]})];
+    }
+}
+
+#[tokio::test]
+async fn a_list_shows_the_lease_and_the_expiry_that_a_put_has_kept() {
+    let node = Cluster::shared().await.any();
+    let (key, lease) = ("txn-kept", granted(new_lease(node)).await);
+    node.put(format!("/kv/{key}?lease={lease}"), "old").await.is(200);
+    node.call("PATCH", format!("/kv/{key}?ttl=1h")).await.is(200);
+    let ops = [
+        json!({"op": "list", "prefix": key}),
+        json!({"op": "put", "key": key, "value": "new", "ttl": "keep", "lease": "keep"}),
+    ];
+    let before = results(txn(node, &[], &ops)).await[0]["keys"][0].take();
+    let after = results(txn(node, &[], &ops[..1])).await[0]["keys"][0].take();
+    assert_eq!([&before["value"], &after["value"], &after["lease"]["id"]], ["old", "new", &*lease]);
+    assert_eq!(after["expires_at"], before["expires_at"].as_str().unwrap());
+}
+
+#[tokio::test]
+async fn a_digest_outlasts_the_split_of_its_folder() {
+    let spec = Spec { partitioner: "folders", shards: 1, ..Spec::one() };
+    let cluster = Cluster::start("txn-folder-split", spec).await;
+    let (node, keys) = (cluster.any(), ["room/7/a", "room/7/b", "room/7/c"].map(String::from));
+    let list = [json!({"op": "list", "prefix": "room/7/"})];
+    results(txn(node, &[], &puts(&keys, "old"))).await;
+    let listed = results(txn(node, &[], &list)).await;
+
+    let place = async |key: &String| node.get(format!("/ring?key={key}")).await.is(200).json();
+    let places = join_all(keys.iter().map(place)).await;
+    let at = places.iter().map(|place| place["position"].as_str().unwrap()).max().unwrap();
+    cluster.split(places[0]["shard"].as_u64().unwrap(), &format!("?at={at}")).await;
+    cluster.until_at_rest().await;
+
+    assert_eq!(results(txn(node, &[], &list)).await, listed);
+    let unchanged = [json!({"prefix": "room/7/", "digest": listed[0]["digest"]})];
+    results(txn(node, &unchanged, &puts(&keys, "new"))).await;
+    assert_eq!(failed(&txn(node, &unchanged, &puts(&keys, "late")).await, 412), json!(["if", 0, null]));
+    check_all(node, &keys, "new").await;
 }
