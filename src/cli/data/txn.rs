@@ -12,12 +12,14 @@ use crate::cli::exit::{Failure, print_line};
 
 /// Apply a transaction, and print its results as JSON
 ///
-/// A transaction may use any rows. Either all of its operations are applied, or none.
+/// A transaction may use any rows and ranges. Either all of its operations are applied, or none.
 #[derive(Debug, Args)]
 #[command(after_help = "FILE contains the JSON body of POST /txn:\n\n  \
     {\"if\":   [{\"key\": \"frozen\", \"exists\": false}],\n   \
     \"then\": [{\"op\": \"add\", \"key\": \"ann\", \"by\": -30, \"min\": 0},\n            \
     {\"op\": \"add\", \"key\": \"bob\", \"by\": 30}]}\n\n\
+    {\"op\": \"list\", \"prefix\": \"room/\"} reads a range, and returns a digest. The condition \
+    {\"prefix\": \"room/\", \"digest\": \"…\"} holds while that range is unchanged.\n\n\
     If a condition does not hold or an update is refused, nothing is changed, and the exit code is 1.\n\n\
     Examples:\n  quoring txn transfer.json\n  quoring txn - --idempotency-key order-17 < transfer.json")]
 pub(in crate::cli) struct Txn {
