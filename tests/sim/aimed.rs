@@ -60,7 +60,7 @@ fn a_clone_is_not_taken_for_its_original() {
 /// Returns a plan with hardly anything but transactions.
 fn transacting(faults: &[Fault], faults_ms: u64) -> Plan {
     let spec = Spec { coordinators: 1, shards: 3, ..small() };
-    let transactions = Load { renewal_ms: None, ..Load::HEAVY };
+    let transactions = Load { range_readers: 0, renewal_ms: None, ..Load::HEAVY };
     Plan { spec, faults: faults.to_vec(), faults_ms, clients: 1, owners: 0, transactions, ..plain() }
 }
 
@@ -87,6 +87,13 @@ fn a_read_waits_for_intents() {
 fn a_locked_row_does_not_expire() {
     let transactions = Load { renewal_ms: Some(40), ..Load::NONE };
     passes(&Plan { transactions, ..transacting(&[Fault::Reset], 2_000) });
+}
+
+/// Two transactions must not each insert into a range that the other has read without that row.
+#[test]
+fn a_range_has_no_phantoms() {
+    let transactions = Load { range_readers: 8, beat_ms: 20, ..Load::NONE };
+    passes(&Plan { transactions, ..transacting(&[Fault::SlowLink, Fault::SplitShard], 2_000) });
 }
 
 /// Returns a plan with hardly anything but watchers and their writers.

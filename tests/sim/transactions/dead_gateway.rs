@@ -7,8 +7,12 @@ use quoring::cluster::{replica::ShardReplica, router::Target, rpc::shard::Consis
 use quoring_api::{
     command::OpResult,
     ids::{KeyRange, Position},
+    names::NameRange,
 };
-use quoring_core::shard::intent;
+use quoring_core::shard::{
+    intent,
+    ranges::{Purpose, Range, range_intents},
+};
 use tokio::{
     sync::Semaphore,
     time::{Instant, sleep_until},
@@ -16,13 +20,13 @@ use tokio::{
 
 use super::{
     leftovers::shards_are_at_rest,
-    requests::{add, applied, position, transact},
+    requests::{add, applied, position, transact, transact_ranges},
 };
 use crate::{
     clients::TABLE,
     disk::Crash,
     net::NodeIndex,
-    requests::{cell, run_on, spawn_on},
+    requests::{cell, put, run_on, spawn_on},
     run::ANSWER_MS,
     scenario::{FOR_GOOD_MS, play, violation},
     world::{Failure, Spec, World},
@@ -133,6 +137,37 @@ fn transactions_that_wait_for_a_row_do_not_outlive_their_gateway_one_after_the_o
             }
         }
         Ok(())
+    });
+}
+
+/// No row has an intent, so only the range intents can tell the leaders that there is something to settle.
+#[test]
+fn a_range_is_free_soon_after_its_gateway_dies() {
+    play("dead gateway with a range", 1, &spec(), |world, _| {
+        let rows = rows(world, "account");
+        let range = Range::new(TABLE.into(), None, NameRange::of_prefix("account"), Purpose::Exists(false));
+        let writes = vec![add(TABLE, &rows[2], 1)];
+        drop(spawn_on(world, 0, |node, deadline| async move {
+            transact_ranges(node.router(), writes, vec![range], None, deadline).await.map(drop)
+        }));
+        let (first, began) = (world.map().unwrap().shards.into_values().next().unwrap().group, world.now);
+        let is_locked = |world: &World| {
+            let replica = world.leader(first).and_then(|(_, group)| ShardReplica::of(group));
+            replica.is_some_and(|replica| !range_intents(&replica.view().unwrap(), first).unwrap().is_empty())
+        };
+        while !is_locked(world) && world.now < began + ANSWER_MS {
+            world.ticks(1)?;
+        }
+        world.crash(0, Crash::Killed, FOR_GOOD_MS)?;
+        let (died, was_locked, at) = (world.now, is_locked(world), world.workers()[0]);
+        while put(world, at, &rows[0], 1)?.is_err() && world.now <= died + FREE_WITHIN_MS {}
+        let took_ms = world.now - died;
+        if !was_locked || is_locked(world) || took_ms > FREE_WITHIN_MS {
+            return Err(violation(format!(
+                "the range was locked: {was_locked}; an insert took {took_ms} ms"
+            )));
+        }
+        world.until("nothing is left", FREE_WITHIN_MS, |_| Ok(()), shards_are_at_rest)
     });
 }
 

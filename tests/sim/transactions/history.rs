@@ -19,9 +19,6 @@ use crate::{
 /// Number of lists in use at a time.
 const ACTIVE_LISTS: usize = 6;
 
-/// Appends after which a new list takes the place of an old one. Rows therefore appear all the time.
-const LIST_APPENDS: usize = 12;
-
 /// Attempts at the last read. The cluster is healthy, but a late `Prepare` may still lock a row.
 const LAST_READS: usize = 5;
 
@@ -38,6 +35,8 @@ struct List {
 
 pub(super) struct History {
     pub(super) table: &'static str,
+    /// Appends after which a new list takes the place of an old one. Rows therefore appear all the time.
+    list_appends: usize,
     lists: BTreeMap<String, List>,
     active: Vec<String>,
     last_element: Element,
@@ -67,9 +66,10 @@ pub(super) fn shown(rows: &[String], listed: &[ScannedRow]) -> Result<Lists, Str
 }
 
 impl History {
-    pub(super) fn new(table: &'static str) -> Self {
+    pub(super) fn new(table: &'static str, list_appends: usize) -> Self {
         let (lists, active, transactions) = Default::default();
-        let mut history = Self { table, lists, active, last_element: 0, transactions, answers: 0 };
+        let mut history =
+            Self { table, list_appends, lists, active, last_element: 0, transactions, answers: 0 };
         (0..ACTIVE_LISTS).for_each(|_| history.begin_list());
         history
     }
@@ -95,7 +95,7 @@ impl History {
         self.last_element += 1;
         let possible = &mut self.lists.get_mut(row).unwrap().possible;
         possible.insert(self.last_element);
-        if possible.len() >= LIST_APPENDS && self.active.iter().any(|active| active == row) {
+        if possible.len() >= self.list_appends && self.active.iter().any(|active| active == row) {
             self.active.retain(|active| active != row);
             self.begin_list();
         }

@@ -7,6 +7,7 @@ use quoring::cluster::replica::ShardReplica;
 use quoring_api::ids::KeyRange;
 use quoring_core::shard::{
     cell, intent, keys,
+    ranges::range_intents,
     view::{Fatal, View},
 };
 
@@ -31,8 +32,9 @@ pub(crate) fn shards_are_at_rest(world: &World) -> Result<(), String> {
 fn is_at_rest(replica: &ShardReplica, key_range: KeyRange) -> Result<(), Fatal> {
     let (view, shard) = (replica.view().map_err(|error| Fatal(error.to_string()))?, replica.shard());
     let (locks, records) = intent::open_transactions(&view, shard)?;
-    if !locks.is_empty() || !records.is_empty() {
-        return Err(Fatal(format!("{locks:?} and the records of {records:?} are left")));
+    let ranges = range_intents(&view, shard.group)?;
+    if !locks.is_empty() || !ranges.is_empty() || !records.is_empty() {
+        return Err(Fatal(format!("{locks:?}, {ranges:?} and the records of {records:?} are left")));
     }
     let mut wanted = BTreeMap::new();
     for (key, value) in pairs(&view, &[], keys::DATA_END)? {

@@ -7,16 +7,20 @@ mod appenders;
 mod dead_gateway;
 mod history;
 pub(crate) mod leftovers;
+mod ranges;
 mod renewals;
 pub(crate) mod requests;
 
-use self::{appenders::Appender, history::History, renewals::Renewals};
+use self::{appenders::Appender, history::History, ranges::Ranges, renewals::Renewals};
 use super::{
     run::ANSWER_MS,
     world::{Failure, World},
 };
 
 pub(crate) const TABLE: &str = "lists";
+
+/// Appends after which the appenders leave a list.
+const LIST_APPENDS: usize = 12;
 
 /// Answers that the clients must get at the end, without faults.
 const ANSWERS_AFTER: u64 = 10;
@@ -26,6 +30,8 @@ const ANSWERS_AFTER: u64 = 10;
 pub(crate) struct Load {
     /// Number of clients that append to lists, and read them.
     pub(crate) appenders: u64,
+    /// Number of clients whose transactions read ranges.
+    pub(crate) range_readers: usize,
     /// Interval of their turns, ms.
     pub(crate) beat_ms: u64,
     /// Interval of the cells that are renewed as they expire, ms; `None` if there are none.
@@ -33,15 +39,18 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    pub(crate) const NONE: Self = Self { appenders: 0, beat_ms: 1, renewal_ms: None };
-    pub(crate) const LIGHT: Self = Self { appenders: 3, beat_ms: 1_000, renewal_ms: Some(4_000) };
+    pub(crate) const NONE: Self = Self { appenders: 0, range_readers: 0, beat_ms: 1, renewal_ms: None };
+    pub(crate) const LIGHT: Self =
+        Self { appenders: 3, range_readers: 2, beat_ms: 1_000, renewal_ms: Some(4_000) };
     /// Almost every fault meets transactions between their steps.
-    pub(crate) const HEAVY: Self = Self { appenders: 6, beat_ms: 50, renewal_ms: Some(300) };
+    pub(crate) const HEAVY: Self =
+        Self { appenders: 6, range_readers: 4, beat_ms: 50, renewal_ms: Some(300) };
 }
 
 pub(crate) struct Transactions {
     appenders: Vec<Appender>,
     history: History,
+    ranges: Ranges,
     renewals: Renewals,
     /// While set, no client begins a request.
     pub(crate) paused: bool,
@@ -54,7 +63,8 @@ impl Transactions {
             appenders: (1..=load.appenders)
                 .map(|number| Appender::new(seed, table, number, load.beat_ms))
                 .collect(),
-            history: History::new(table),
+            history: History::new(table, LIST_APPENDS),
+            ranges: Ranges::new(seed, table, load.range_readers, load.beat_ms),
             renewals: Renewals::new(seed, load.renewal_ms),
             paused: false,
         }
@@ -62,7 +72,8 @@ impl Transactions {
 
     /// Runs every client for this ms.
     pub(crate) fn step(&mut self, world: &World) -> Result<(), Failure> {
-        let Self { appenders, history, renewals, paused } = self;
+        let Self { appenders, history, ranges, renewals, paused } = self;
+        ranges.step(world, *paused);
         let stepped = appenders.iter_mut().try_for_each(|appender| appender.step(history, world, *paused));
         let stepped = stepped.and_then(|()| renewals.step(world, *paused));
         stepped.map_err(|why| Failure::InvariantViolated(format!("at {} ms: {why}", world.now)))
@@ -74,14 +85,16 @@ impl Transactions {
         let wanted = self.history.answers() + if self.appenders.is_empty() { 0 } else { ANSWERS_AFTER };
         let deadline = world.now + ANSWER_MS;
         self.appenders.iter_mut().for_each(|appender| appender.hurry(Load::HEAVY.beat_ms));
-        while self.history.answers() < wanted || !self.appenders.iter().all(Appender::is_idle) {
-            self.paused = self.history.answers() >= wanted;
+        self.ranges.beat_ms = Load::HEAVY.beat_ms;
+        let has_enough = |all: &Self| all.history.answers() >= wanted && all.ranges.has_enough();
+        while !has_enough(&self) || !self.appenders.iter().all(Appender::is_idle) || !self.ranges.is_idle() {
+            self.paused = has_enough(&self);
             world.tick()?;
             self.step(world)?;
             if world.now >= deadline {
                 return Err(Failure::TimedOut("transactions are answered at the end".into()));
             }
         }
-        self.history.judge(world)
+        Ok(format!("{}, with ranges {}", self.history.judge(world)?, self.ranges.judge(world)?))
     }
 }

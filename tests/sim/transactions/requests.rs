@@ -8,7 +8,7 @@ use quoring::cluster::router::{
         Shards,
         batch::WriteError,
         names::{self, NameSelection},
-        txn::{self, Decision, Transaction},
+        txn::{self, Decision, ExtendedDecision, ExtendedTransaction, Transaction},
     },
 };
 use quoring_api::{
@@ -17,7 +17,7 @@ use quoring_api::{
     names::NameItem,
     update::{Change, Update},
 };
-use quoring_core::{config::Settings, ring::partitioner};
+use quoring_core::{config::Settings, ring::partitioner, shard::ranges::Range};
 use tokio::time::{Instant, sleep_until};
 
 use crate::requests::COLUMN;
@@ -54,8 +54,20 @@ pub(crate) async fn transact(
     key: Option<u128>,
     deadline: Instant,
 ) -> Result<Decision, Error> {
+    Ok(transact_ranges(router, writes, Vec::new(), key, deadline).await?.rows)
+}
+
+pub(super) async fn transact_ranges(
+    router: &Router,
+    writes: Vec<Write>,
+    ranges: Vec<Range>,
+    key: Option<u128>,
+    deadline: Instant,
+) -> Result<ExtendedDecision, Error> {
     let idempotency_key = key.map(|key| IdempotencyKey { key, fingerprint: key });
-    let decided = txn::run(router.clone(), Transaction { writes, idempotency_key }, deadline).await;
+    let mut transaction = ExtendedTransaction::from(Transaction { writes, idempotency_key });
+    transaction.ranges = ranges;
+    let decided = txn::run_extended(router.clone(), transaction, deadline).await;
     decided.map_err(|error| match error {
         WriteError::Failed(error) => error,
         other => Error::Invalid(format!("{other:?}")),

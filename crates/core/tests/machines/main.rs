@@ -6,6 +6,7 @@
 
 mod plan_properties;
 mod properties;
+mod range_properties;
 mod scripts;
 mod split_properties;
 mod transaction_properties;

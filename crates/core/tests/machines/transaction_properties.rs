@@ -8,8 +8,8 @@ use proptest::{prelude::*, sample::Index};
 use quoring_api::{
     bodies::status::IndexState,
     command::{
-        Action, Command, Condition, MergeStep, OpResult, Proposal, Query, QueryResult, Reply, RowOp,
-        ScannedRow, Split, Timestamp, Write, WriteResult,
+        Action, Command, Condition, EntryTime, MergeStep, OpResult, Proposal, Query, QueryResult, Reply,
+        RowOp, ScannedRow, Split, Timestamp, Write, WriteResult,
     },
     ids::{Epoch, GroupId, KeyRange, Position},
     names::{Detail, NameItem, NameRange, NameScan},
@@ -17,6 +17,7 @@ use quoring_api::{
     update::{Change, Update},
 };
 use quoring_core::{
+    additions::{self, AnyProposal, AnyReply, Extended},
     config::Partitioner,
     ring::partitioner::position,
     shard::{
@@ -32,7 +33,7 @@ use quoring_core::{
 
 use super::properties::{Keys, apply_writes, column, partitioner, row, ttl, value};
 
-const TABLES: [&str; 2] = ["t", "t\0"];
+pub(super) const TABLES: [&str; 2] = ["t", "t\0"];
 
 /// Returns the query for all rows of a table, in one page.
 pub(super) fn all_names(table: &str) -> NameScan {
@@ -55,7 +56,7 @@ type Attempt = (String, u64);
 
 /// An event. An [`Index`] selects one of the shards, locks or records that there are by then.
 #[derive(Debug, Clone)]
-enum Event {
+pub(super) enum Event {
     Write(Write),
     Prepare(Attempt, Write),
     Commit(u64, Write),
@@ -93,7 +94,7 @@ fn write() -> impl Strategy<Value = Write> {
     (row(), prop::collection::vec(op, 1..4)).prop_map(|(row, ops)| Write { row, ops })
 }
 
-fn event() -> impl Strategy<Value = Event> {
+pub(super) fn event() -> impl Strategy<Value = Event> {
     let attempt = || (row(), 1u64..5);
     prop_oneof![
         6 => write().prop_map(Event::Write),
@@ -110,9 +111,14 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 fn propose(keys: &mut Keys, shard: Shard, proposal: Proposal, at: Timestamp) -> Reply {
+    propose_any(keys, shard, Extended::Released(proposal), at.into()).into_released().unwrap()
+}
+
+/// Applies an entry with one proposal, as a replica does.
+pub(super) fn propose_any(keys: &mut Keys, shard: Shard, proposal: AnyProposal, at: EntryTime) -> AnyReply {
     let (mut run, mut state) = (CommandRun::new(shard), Overlay::new(&*keys));
-    let applied = shard::apply(&mut run, &mut state, proposal, at.into()).unwrap();
-    for effect in applied.effects {
+    let (reply, effects) = additions::apply_proposal(&mut run, &mut state, proposal, at).unwrap();
+    for effect in effects {
         if let Effect::Fork(fork) = effect {
             fork.write(&mut state, true);
         }
@@ -120,7 +126,7 @@ fn propose(keys: &mut Keys, shard: Shard, proposal: Proposal, at: Timestamp) -> 
     run.finish(&mut state);
     let writes = state.into_writes();
     apply_writes(keys, writes);
-    applied.reply
+    reply
 }
 
 fn without_versions(mut reply: Reply) -> Reply {
@@ -148,21 +154,21 @@ fn without_versions(mut reply: Reply) -> Reply {
     reply
 }
 
-struct World {
-    now: Timestamp,
+pub(super) struct World {
+    pub(super) now: Timestamp,
     /// The shard that never changes its arc, and has no index.
-    whole: Shard,
-    whole_keys: Keys,
+    pub(super) whole: Shard,
+    pub(super) whole_keys: Keys,
     /// The other shards in ring order, and the one space of them all.
-    shards: Vec<(Shard, KeyRange)>,
-    keys: Keys,
+    pub(super) shards: Vec<(Shard, KeyRange)>,
+    pub(super) keys: Keys,
     last_group: u64,
     /// The highest stamp that was settled as aborted, for each home.
     aborted: BTreeMap<Position, u64>,
 }
 
 impl World {
-    fn new(partitioner: Partitioner) -> Self {
+    pub(super) fn new(partitioner: Partitioner) -> Self {
         let whole = Shard { group: GroupId(1), partitioner };
         Self {
             now: Timestamp(10_000),
@@ -214,7 +220,7 @@ impl World {
         Ok(())
     }
 
-    fn play(&mut self, event: Event) -> Result<(), TestCaseError> {
+    pub(super) fn play(&mut self, event: Event) -> Result<(), TestCaseError> {
         let (locks, records) = self.open();
         match event {
             Event::Write(write) => {
@@ -298,7 +304,12 @@ impl World {
     }
 
     /// Returns a shard's rows in the order in which it lists them by name.
-    fn listed(&self, keys: &Keys, (shard, key_range): (Shard, KeyRange), table: &str) -> Vec<ScannedRow> {
+    pub(super) fn listed(
+        &self,
+        keys: &Keys,
+        (shard, key_range): (Shard, KeyRange),
+        table: &str,
+    ) -> Vec<ScannedRow> {
         let result = query::evaluate(keys, shard, key_range, &Query::Names(all_names(table)), self.now);
         let Ok(Some(QueryResult::Names(page))) = result else { panic!("{result:?}") };
         assert_eq!((page.boundary, page.next_part), (None, None));
@@ -326,7 +337,7 @@ impl World {
         names::progress(&self.keys, shard).unwrap().state
     }
 
-    fn check(&self) -> Result<(), TestCaseError> {
+    pub(super) fn check(&self) -> Result<(), TestCaseError> {
         let rows = TABLES.map(|table| self.listed(&self.whole_keys, (self.whole, KeyRange::FULL), table));
         let (mut locks, mut records) = (Vec::new(), Vec::new());
         for &(shard, key_range) in &self.shards {
@@ -373,6 +384,31 @@ impl World {
         }
         Ok(())
     }
+
+    pub(super) fn finish(mut self) -> Result<(), TestCaseError> {
+        self.come_to_rest()?;
+        self.check()?;
+
+        // Nothing is left but counters, live cells, and their entries in the two indexes.
+        let mut wanted = BTreeSet::new();
+        for &(shard, key_range) in &self.shards {
+            prop_assert_eq!(self.index_state(shard), IndexState::Complete);
+            prop_assert!(!machine::needs_maintenance(&self.keys, shard, self.now).unwrap());
+            wanted.insert(keys::meta(shard.group));
+            for table in TABLES {
+                for row in self.listed(&self.keys, (shard, key_range), table) {
+                    for (column, cell) in &row.columns {
+                        let position = Position(row.position);
+                        let key = keys::cell(table, position, &row.row, column);
+                        wanted.extend(cell.expires_at.map(|at| keys::expiry(at, position, &key)));
+                        wanted.extend([keys::name(shard.group, table, &row.row, column), key]);
+                    }
+                }
+            }
+        }
+        prop_assert_eq!(self.keys.into_keys().collect::<BTreeSet<_>>(), wanted);
+        Ok(())
+    }
 }
 
 proptest! {
@@ -387,26 +423,6 @@ proptest! {
             world.play(event)?;
             world.check()?;
         }
-        world.come_to_rest()?;
-        world.check()?;
-
-        // Nothing is left but counters, live cells, and their entries in the two indexes.
-        let mut wanted = BTreeSet::new();
-        for &(shard, key_range) in &world.shards {
-            prop_assert_eq!(world.index_state(shard), IndexState::Complete);
-            prop_assert!(!machine::needs_maintenance(&world.keys, shard, world.now).unwrap());
-            wanted.insert(keys::meta(shard.group));
-            for table in TABLES {
-                for row in world.listed(&world.keys, (shard, key_range), table) {
-                    for (column, cell) in &row.columns {
-                        let position = Position(row.position);
-                        let key = keys::cell(table, position, &row.row, column);
-                        wanted.extend(cell.expires_at.map(|at| keys::expiry(at, position, &key)));
-                        wanted.extend([keys::name(shard.group, table, &row.row, column), key]);
-                    }
-                }
-            }
-        }
-        prop_assert_eq!(world.keys.into_keys().collect::<BTreeSet<_>>(), wanted);
+        world.finish()?;
     }
 }

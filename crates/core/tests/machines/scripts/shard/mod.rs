@@ -10,7 +10,7 @@
 //!     put TABLE ROW COLUMN VALUE [type=TYPE] [ttl=MS] [if=CONDITION]
 //!     get TABLE ROW COLUMN, delete TABLE ROW COLUMN, delete-row TABLE ROW, each [if=CONDITION]
 //!     touch TABLE ROW COLUMN [ttl=MS] [if=CONDITION]
-//!     limit TABLE ROW BYTES
+//!     limit TABLE ROW BYTES, own TABLE ROW COLUMN LEASE, disown TABLE ROW COLUMN LEASE
 //!     add TABLE ROW COLUMN NUMBER [min=] [max=], append TABLE ROW COLUMN VALUE, patch TABLE ROW COLUMN JSON,
 //!         each [type=TYPE] [ttl=MS] [max_value=BYTES] [if=CONDITION]
 //!     check TABLE ROW COLUMN [value=VALUE] [if=CONDITION]
@@ -20,6 +20,10 @@
 //! resolve ID commit|abort ROW…, settle ID, forget ID
 //! open                      the shard's locked rows and commit records
 //! snapshot WRITES           a read-only transaction, and whether its fingerprint is the previous one
+//! STEP with PART | PART     extends `prepare`, `commit`, `resolve` or `snapshot`, in the arc of `range`:
+//!     list TABLE PREFIX [limit=] [reverse=yes] [narrowed=ROW], empty TABLE PREFIX, some TABLE PREFIX
+//!     digest TABLE PREFIX (that of the last list), hint TABLE ROW COLUMN, keep-ttl ROW, arc (nothing else)
+//! range-intents             those of the shard
 //! build-index               takes one step of building or sweeping the name index
 //! names TABLE               all rows in the order of their names
 //! cell TABLE ROW COLUMN, row TABLE ROW, has TABLE, tables [after=] [limit=]
@@ -39,6 +43,7 @@
 //!
 //! In names, `\0` is a zero byte and `_` alone an empty text.
 
+mod ranges;
 mod show;
 mod steps;
 
@@ -51,23 +56,24 @@ use quoring_api::{
         Reply, RowOp, RowSet, Scan, Split, Timestamp, Value, Write,
     },
     ids::{Epoch, GroupId, KeyRange, Position},
+    lease::{LEASE_TABLE, LeaseOp, Ownership},
     transaction::{Others, TxnId},
     update::{Change, Update},
 };
 use quoring_core::{
+    additions::Extended,
     config::Partitioner,
     shard::{
-        self, Effect,
-        machine::{self, CommandRun},
+        self, machine,
         merge::{self, Contents},
         names, query,
-        view::Overlay,
+        ranges::{Extension, Found, RangeDigest},
     },
 };
 
 use self::show::{show_query_result, show_reply};
 use super::Words;
-use crate::transaction_properties::all_names;
+use crate::transaction_properties::{all_names, propose_any};
 
 struct Shard {
     keys: BTreeMap<Vec<u8>, Bytes>,
@@ -79,6 +85,11 @@ struct Shard {
     /// What a gateway remembers: the replies to each attempt's `Prepare`s, and the last fingerprint.
     prepared: BTreeMap<TxnId, Others>,
     fingerprint: Option<u128>,
+    /// Also what each attempt's ranges have found, and the digest of the last list.
+    found: BTreeMap<TxnId, Found>,
+    digest: Option<RangeDigest>,
+    /// What follows `with` in the current command.
+    extension: Option<Extension>,
 }
 
 #[test]
@@ -92,12 +103,16 @@ fn shard() {
         copy: Vec::new(),
         prepared: BTreeMap::new(),
         fingerprint: None,
+        found: BTreeMap::new(),
+        digest: None,
+        extension: None,
     };
     super::run("shard", start, Shard::command);
 }
 
 impl Shard {
     fn command(&mut self, line: &str) -> String {
+        let line = self.take_extension(line);
         let (verb, rest) = line.split_once(' ').unwrap_or((line, ""));
         match verb {
             "partitioner" => {
@@ -156,6 +171,7 @@ impl Shard {
             "resolve" => self.resolve(&mut Words::new(rest)),
             "settle" => self.settle(rest),
             "forget" => self.forget(rest),
+            "range-intents" => self.range_intents(),
             "open" => self.open(),
             "snapshot" => self.snapshot(rest),
             "build-index" => {
@@ -224,21 +240,10 @@ impl Shard {
 
     /// Applies an entry with one proposal, as a replica does.
     fn commit(&mut self, proposal: Proposal, stamp: impl Into<EntryTime>) -> Reply {
-        let (mut run, mut state) = (CommandRun::new(self.shard()), Overlay::new(&self.keys));
-        let applied = shard::apply(&mut run, &mut state, proposal, stamp.into()).unwrap();
-        for effect in applied.effects {
-            if let Effect::Fork(fork) = effect {
-                fork.write(&mut state, true);
-            }
-        }
-        run.finish(&mut state);
-        for (key, value) in state.into_writes().0 {
-            match value {
-                Some(value) => self.keys.insert(key, value),
-                None => self.keys.remove(&key),
-            };
-        }
-        applied.reply
+        let shard = self.shard();
+        propose_any(&mut self.keys, shard, Extended::Released(proposal), stamp.into())
+            .into_released()
+            .unwrap()
     }
 
     fn apply(&mut self, line: &str) -> String {
@@ -366,7 +371,7 @@ fn write(text: &str) -> Write {
         .map(|op| {
             let mut words = Words::new(op);
             let verb = words.next();
-            let table = name(words.next());
+            let mut table = name(words.next());
             let row = name(words.next());
             assert_eq!(*of_row.get_or_insert(row.clone()), row, "a write is of one row: {text}");
             let action = match verb {
@@ -381,6 +386,15 @@ fn write(text: &str) -> Write {
                 "get" => Action::Get { column: name(words.next()) },
                 "delete" => Action::Delete { column: name(words.next()) },
                 "limit" => Action::LimitGrowth { bytes: words.next().parse().unwrap() },
+                "own" | "disown" => {
+                    let table = std::mem::replace(&mut table, LEASE_TABLE.into());
+                    let owned = Ownership { table, column: name(words.next()), lease: name(words.next()) };
+                    Action::Lease(Box::new(if verb == "own" {
+                        LeaseOp::Own(owned)
+                    } else {
+                        LeaseOp::Disown(owned)
+                    }))
+                }
                 "delete-row" => Action::DeleteRow,
                 "touch" => Action::Touch { column: name(words.next()), ttl_ms: words.named_number("ttl") },
                 "add" | "append" | "patch" => {

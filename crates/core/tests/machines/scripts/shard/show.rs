@@ -77,7 +77,7 @@ fn show_cell(cell: &Cell) -> String {
     shown.split_off(1)
 }
 
-fn show_columns(columns: &[(String, Cell)]) -> String {
+pub(super) fn show_columns(columns: &[(String, Cell)]) -> String {
     let columns: Vec<String> =
         columns.iter().map(|(column, cell)| format!("{column:?}: {}", show_cell(cell))).collect();
     columns.join(", ")

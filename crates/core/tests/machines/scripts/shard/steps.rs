@@ -1,19 +1,15 @@
 //! The commands of scripts that play the gateway of a transaction.
 
 use quoring_api::{
-    command::{Action, Proposal, Query, QueryResult, Reply, Write},
+    command::{Action, QueryResult, Reply, Write},
     transaction::{Step, StepReply, TxnId},
 };
 use quoring_core::{
     ring::partitioner,
-    shard::{intent, query, txn},
+    shard::{intent, txn},
 };
 
-use super::{
-    Shard, Words, idempotency_key,
-    show::{show_query_result, show_reply},
-    writes,
-};
+use super::{Shard, Words, idempotency_key, show::show_query_result, writes};
 
 fn is_changing(write: &&Write) -> bool {
     write.ops.iter().any(|op| !matches!(op.action, Action::Get { .. } | Action::Check { .. }))
@@ -26,14 +22,14 @@ impl Shard {
     }
 
     fn step(&mut self, step: Step) -> String {
-        show_reply(&self.commit(Proposal::Step(step), self.at))
+        self.apply_step(step).1
     }
 
     pub(super) fn prepare(&mut self, line: &str) -> String {
         let (id, line) = line.split_once(' ').unwrap();
         let (id, writes) = (self.id(id), writes(line));
         let step = Step::Prepare { id, writes: writes.clone(), age_ms: None };
-        let reply = self.commit(Proposal::Step(step), self.at);
+        let (reply, shown) = self.apply_step(step);
         if let Reply::Step(StepReply::Prepared(evaluated)) = &reply {
             let others = self.prepared.entry(id).or_default();
             others.is_locked |= !evaluated.results.iter().any(txn::is_failed_condition);
@@ -41,7 +37,7 @@ impl Shard {
             others.results.extend_from_slice(&evaluated.results);
             others.size = others.size.plus(evaluated.size);
         }
-        show_reply(&reply)
+        shown
     }
 
     pub(super) fn decide(&mut self, line: &str) -> String {
@@ -82,11 +78,13 @@ impl Shard {
     }
 
     pub(super) fn snapshot(&mut self, line: &str) -> String {
-        let query = Query::Snapshot(writes(line));
-        let result = query::evaluate(&self.keys, self.shard(), self.key_range, &query, self.at).unwrap();
-        let Some(result) = result else { return "not here".to_owned() };
+        let Some((result, found)) = self.read_snapshot(writes(line)) else { return "not here".to_owned() };
         let QueryResult::Snapshot(Some(snapshot)) = &result else { return show_query_result(&result) };
         let is_same = self.fingerprint.replace(snapshot.fingerprint) == Some(snapshot.fingerprint);
-        format!("{}{} fingerprint", show_query_result(&result), if is_same { "the same" } else { "a new" })
+        format!(
+            "{}\n{found}{} fingerprint",
+            show_query_result(&result).trim_end(),
+            if is_same { "the same" } else { "a new" }
+        )
     }
 }
