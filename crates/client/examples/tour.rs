@@ -12,7 +12,7 @@ use std::{
 
 use quoring_client::{
     BatchOp, Bytes, Client, Condition, Consistency, FailedItem, Key, ListOptions, Names, PutOptions,
-    ScanOptions, Transaction, WatchEvent, WatchOptions, serde_json::json,
+    RangeCondition, ScanOptions, Transaction, Tx, WatchEvent, WatchOptions, serde_json::json,
 };
 
 #[tokio::main]
@@ -88,6 +88,7 @@ pub async fn tour(servers: &[String], token: Option<&str>) -> Result<(), Box<dyn
     client.delete(session).await?;
     assert!(client.get(name).await.is_err_and(|error| error.is_not_found()));
     bank(&client, table).await?;
+    Box::pin(hotel(&client, table)).await?;
     Box::pin(coordinate(&client, table)).await?;
     Box::pin(discover(&client, table)).await
 }
@@ -147,6 +148,68 @@ async fn bank(client: &Client, table: &str) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
+#[derive(Debug, thiserror::Error)]
+enum BookingError {
+    #[error("the room is full")]
+    Full,
+    #[error(transparent)]
+    Store(#[from] quoring_client::Error),
+}
+
+async fn book(client: &Client, room: &str, guest: &str) -> Result<(), BookingError> {
+    let booking = |tx: Tx| async move {
+        if tx.list_keys(&ListOptions::new(&Names::prefix(room))).await?.len() >= 2 {
+            return Err(BookingError::Full);
+        }
+        Ok(tx.put(Key::Flat(&format!("{room}{guest}")), "booked".into())?)
+    };
+    client.transact_with(booking).await
+}
+
+/// Shows functions and ranges, in an empty table and among flat keys that nobody else has.
+async fn hotel(client: &Client, table: &str) -> Result<(), Box<dyn Error>> {
+    // A function is one transaction, so three guests never share two beds.
+    let room = &format!("{table}/room/");
+    let guests = ["ann", "bob", "eve"].map(|guest| {
+        let (client, room) = (client.clone(), room.clone());
+        tokio::spawn(async move { book(&client, &room, guest).await })
+    });
+    let mut refused = 0;
+    for guest in guests {
+        match guest.await? {
+            Err(BookingError::Full) => refused += 1,
+            other => other?,
+        }
+    }
+    assert_eq!(refused, 1);
+
+    // A plain transaction can read a range, and another can depend on what it has read.
+    let (names, bill) = (&Names::prefix(room), Key::cell(table, "bill", "sum"));
+    let read = Transaction::new().then(BatchOp::list_keys(&ListOptions::new(names)));
+    let replies = client.transact(&read).await?;
+    let listing = replies[0].as_ref().and_then(|reply| reply.listing()).ok_or("no list")?;
+    let charge = Transaction::new()
+        .if_keys(names, RangeCondition::Digest(listing.digest.clone()))
+        .if_rows(table, &Names::all(), RangeCondition::Empty)
+        .then(BatchOp::add(bill, 50 * listing.keys.len() as i64).ttl_ms(3_600_000));
+    client.transact(&charge).await?;
+
+    // A function sees its own writes, and a cell that it has read keeps its TTL.
+    let check_out = |tx: Tx| async move {
+        for booking in tx.list_keys(&ListOptions::new(names)).await? {
+            tx.delete(Key::Flat(&booking.key))?;
+        }
+        let sum = tx.get(bill).await?.and_then(|sum| sum.number()).unwrap_or(0);
+        tx.put(bill, (sum - 10).to_string().into())?;
+        tx.list_rows(table, &ListOptions::new(&Names::all())).await
+    };
+    assert_eq!(client.transact_with(check_out).await?[0].columns["sum"].bytes(), Some("90".into()));
+    assert!(client.get(bill).await?.ttl_left_ms.is_some());
+    client.delete(bill).await?;
+    assert!(client.transact(&charge).await.is_err_and(|error| error.is_precondition_failed()));
+    Ok(())
+}
+
 /// Shows a watch, a lease and a lock, in an empty table.
 async fn coordinate(client: &Client, table: &str) -> Result<(), Box<dyn Error>> {
     // A watch shows each change once, whichever nodes fail. `Synced` ends its snapshot.
@@ -175,12 +238,15 @@ async fn coordinate(client: &Client, table: &str) -> Result<(), Box<dyn Error>> 
     let guard = client.lock(leader, "10.0.0.7:80", ttl).await?;
     let finish = Transaction::new().then(BatchOp::put(job, "done".into()));
     guard.transact(&finish).await?;
+    let read_job = |tx: Tx| async move { tx.get(job).await };
+    assert!(guard.transact_with(read_job).await?.is_some());
     let holder = client.observe_lock(leader, None, ttl).await?;
     assert!(holder.is_some_and(|holder| holder.token == guard.token() && holder.value == "10.0.0.7:80"));
     assert!(client.try_lock(leader, "", ttl).await.is_err_and(|error| error.is_locked()));
     assert_eq!(client.list_locks(leader).next().await?.map(|listed| listed.lock.token), Some(guard.token()));
     client.break_lock(leader, guard.token()).await?;
     assert!(guard.transact(&finish).await.is_err_and(|error| error.is_gone()));
+    assert!(guard.transact_with(read_job).await.is_err_and(|error| error.is_gone()));
     guard.release().await?;
     Ok(client.delete(job).await?)
 }

@@ -1,9 +1,9 @@
 //! Batches: many operations in one request, each with a result of its own.
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, StatusCode, header::ETAG, uri::PathAndQuery};
+use http::{HeaderMap, StatusCode, header::ETAG};
 use quoring_api::{
-    command::Version,
+    command::{Timestamp, Version},
     error::Outcome,
     units::{format_duration_ms, parse_time_ms},
 };
@@ -13,6 +13,9 @@ use serde_json::Value;
 use super::{
     Bounds, Client, Column, Error, IDEMPOTENCY_KEY, Key, Request, Response, Server,
     error::Remedy,
+    listing::{ListJson, Listing},
+    message::unique_number,
+    types::rfc3339,
     value::{ValueJson, number},
 };
 
@@ -22,7 +25,7 @@ use super::{
 pub struct BatchOp {
     op: &'static str,
     #[serde(flatten)]
-    cell: CellJson,
+    subject: Subject,
     #[serde(flatten)]
     value: Option<ValueJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -39,6 +42,13 @@ pub struct BatchOp {
     patch: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     lease: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
+enum Subject {
+    Cell(CellJson),
+    List(Box<ListJson>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -63,7 +73,7 @@ impl CellJson {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BatchReply {
-    /// The version that was read or touched, or the version of the write.
+    /// The version that was read or touched, or the version of the write; 0 for a list.
     pub version: Version,
     /// The value that a get has read, or the result of an addition.
     pub bytes: Option<Bytes>,
@@ -71,9 +81,39 @@ pub struct BatchReply {
     pub content_type: Option<String>,
     /// When this value expires, in milliseconds since 1970.
     pub(super) expires_at_ms: Option<u64>,
+    pub(super) listing: Option<Box<Listing>>,
 }
 
 impl BatchReply {
+    pub(super) fn new(
+        version: Version,
+        bytes: Option<Bytes>,
+        content_type: Option<String>,
+        expires_at_ms: Option<u64>,
+    ) -> Self {
+        Self { version, bytes, content_type, expires_at_ms, listing: None }
+    }
+
+    pub(super) fn of(column: Column) -> Self {
+        let expires_at_ms = column.expires_at.as_deref().and_then(parse_time_ms);
+        Self::new(column.version, column.bytes(), column.content_type, expires_at_ms)
+    }
+
+    pub(super) fn into_column(self, has_value: bool) -> Column {
+        let (value, base64) = match self.bytes.as_deref().filter(|_| has_value).map(ValueJson::of) {
+            Some(ValueJson::Text { value }) => (Some(value), None),
+            Some(ValueJson::Binary { base64 }) => (None, Some(base64)),
+            None => (None, None),
+        };
+        let expires_at = self.expires_at_ms.map(|at| rfc3339(Timestamp(at)));
+        Column { value, base64, version: self.version, content_type: self.content_type, expires_at }
+    }
+
+    /// Returns what a list has read.
+    pub fn listing(&self) -> Option<&Listing> {
+        self.listing.as_deref()
+    }
+
     /// Returns the value as a number, if it is one.
     pub fn number(&self) -> Option<i64> {
         number(self.bytes.as_ref()?)
@@ -82,9 +122,17 @@ impl BatchReply {
 
 impl BatchOp {
     fn new(op: &'static str, key: Key<'_>) -> Self {
+        Self::about(op, Subject::Cell(CellJson::of(key)))
+    }
+
+    pub(super) fn list(list: ListJson) -> Self {
+        Self::about("list", Subject::List(Box::new(list)))
+    }
+
+    fn about(op: &'static str, subject: Subject) -> Self {
         Self {
             op,
-            cell: CellJson::of(key),
+            subject,
             value: None,
             content_type: None,
             ttl: None,
@@ -152,6 +200,17 @@ impl BatchOp {
         Self { lease: Some(lease.into()), ..self }
     }
 
+    /// Lets the cell of a put keep the expiry that it has, if any. Only a transaction accepts this.
+    pub fn keep_ttl(self) -> Self {
+        Self { ttl: Some("keep".to_owned()), ..self }
+    }
+
+    /// Lets the cell of a put keep the lease that it has, if any. A missing cell counts as a failed
+    /// condition. Only a transaction accepts this.
+    pub fn keep_lease(self) -> Self {
+        self.lease("keep")
+    }
+
     /// Gives the value of a put a `Content-Type`.
     pub fn content_type(self, content_type: impl Into<String>) -> Self {
         Self { content_type: Some(content_type.into()), ..self }
@@ -172,7 +231,7 @@ impl BatchOp {
     }
 
     pub(super) fn is_write(&self) -> bool {
-        self.op != "get"
+        !matches!(self.op, "get" | "list")
     }
 }
 
@@ -199,8 +258,8 @@ impl Client {
     /// ```
     pub async fn batch(&self, ops: &[BatchOp]) -> Result<Vec<Result<BatchReply, Error>>, Error> {
         // With a key, even reads go through the shards' logs.
-        let request = if ops.iter().any(BatchOp::is_write) { Request::write } else { Request::strict };
-        self.send_batch(ops, request(Method::POST, PathAndQuery::from_static("/batch"))).await
+        let key = ops.iter().any(BatchOp::is_write).then(unique_number);
+        self.send_batch(ops, Request::of_operations("/batch", key)).await
     }
 
     /// Works as [`Client::batch`] under a key of your own. For ten minutes, another call with the same key
@@ -212,7 +271,7 @@ impl Client {
     ) -> Result<Vec<Result<BatchReply, Error>>, Error> {
         let key =
             idempotency_key.parse().map_err(|_| Error::invalid_header(self.server(), IDEMPOTENCY_KEY))?;
-        let mut request = Request::strict(Method::POST, PathAndQuery::from_static("/batch"));
+        let mut request = Request::of_operations("/batch", None);
         request.headers.insert(IDEMPOTENCY_KEY, key);
         self.send_batch(ops, request).await
     }
@@ -304,11 +363,11 @@ fn is_final(result: &Result<BatchReply, Error>) -> bool {
 pub(super) fn parse_result(server: &Server, result: &Value) -> Option<Result<BatchReply, Error>> {
     let status: StatusCode = result["status"].to_string().parse().ok()?;
     if status == StatusCode::OK {
-        let column = Column::deserialize(result).ok()?;
-        let bytes = column.bytes();
-        let Column { version, content_type, expires_at, .. } = column;
-        let expires_at_ms = expires_at.as_deref().and_then(parse_time_ms);
-        return Some(Ok(BatchReply { version, bytes, content_type, expires_at_ms }));
+        if result.get("digest").is_some() {
+            let listing = Some(Box::new(Listing::deserialize(result).ok()?));
+            return Some(Ok(BatchReply { listing, ..BatchReply::new(0, None, None, None) }));
+        }
+        return Some(Ok(BatchReply::of(Column::deserialize(result).ok()?)));
     }
     let mut headers = HeaderMap::new();
     if let Some(version) = result["version"].as_u64() {

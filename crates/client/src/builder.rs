@@ -171,10 +171,10 @@ impl Builder {
         Self { max_connections: count.get(), ..self }
     }
 
-    /// Sends each request for a cell or a row to the server that leads its shard, which saves a hop between
-    /// nodes. Name every worker as a server, and give a token the right `cluster: read`. While it is in use,
-    /// the client asks each server every 2 s what it leads. A request without a known leader goes to any
-    /// server.
+    /// Sends each request for a cell or a row to the server that leads its shard, and a transaction to the
+    /// leader of the shard that decides it. This saves a hop between nodes. Name every worker as a server,
+    /// and give a token the right `cluster: read`. While it is in use, the client asks each server every 2 s
+    /// what it leads. A request without a known leader goes to any server.
     pub fn straight_to_leaders(self) -> Self {
         Self { straight_to_leaders: true, ..self }
     }

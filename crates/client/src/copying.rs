@@ -1,17 +1,18 @@
 //! The calls by which a restore compares and writes data. A [`Target`](super::Target) repeats them.
 
 use bytes::Bytes;
-use http::{Method, StatusCode, uri::PathAndQuery};
+use http::StatusCode;
 use quoring_api::error::Outcome;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::{Client, Error, IDEMPOTENCY_KEY, Request, batch::parse_result};
+use super::{Client, Error, Request, batch::parse_result};
 
 impl Client {
     /// Executes a batch of `count` operations that is JSON already, and that writes if it has a key. Each
-    /// result is a success, a missing cell or a failed condition: any other problem fails the call.
+    /// result is a success, a missing cell or a failed condition: any other problem fails the call. The key
+    /// must have been drawn at random for this body.
     #[doc(hidden)]
     pub async fn decide_batch(
         &self,
@@ -19,13 +20,7 @@ impl Client {
         body: Bytes,
         count: usize,
     ) -> Result<Vec<Value>, Error> {
-        let mut request =
-            Request { body, ..Request::strict(Method::POST, PathAndQuery::from_static("/batch")) };
-        if let Some(key) = idempotency_key {
-            request
-                .headers
-                .insert(IDEMPOTENCY_KEY, key.to_string().parse().expect("digits are a header value"));
-        }
+        let request = Request { body, ..Request::of_operations("/batch", idempotency_key) };
         // Beside a write that has failed, others may have taken effect.
         let outcome = if idempotency_key.is_some() { Outcome::Unknown } else { Outcome::None };
         let response = self.send_judged(request, idempotency_key.is_some(), |_, result| result).await?;

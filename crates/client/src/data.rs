@@ -1,6 +1,6 @@
 //! The calls about data: cells, rows and pages.
 
-use std::{collections::BTreeMap, time::UNIX_EPOCH};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use http::{
@@ -16,8 +16,11 @@ use quoring_api::{
 use serde::Deserialize;
 
 use super::{
-    BatchOp, BatchReply, Client, Error, IDEMPOTENCY_KEY, Key, Request, Response, message::text,
-    types::rfc3339, url::Path, value::ValueJson,
+    BatchOp, BatchReply, Client, Error, IDEMPOTENCY_KEY, Key, Request, Response,
+    message::text,
+    types::rfc3339,
+    url::Path,
+    value::{ValueJson, now_ms, number},
 };
 
 /// The response header that says what is left of a cell's TTL.
@@ -39,6 +42,19 @@ pub struct GetResponse {
     pub ttl_left_ms: Option<u64>,
     /// An upper bound of the value's age, for stale reads where it is known.
     pub staleness_ms: Option<u64>,
+}
+
+impl GetResponse {
+    pub(super) fn of(reply: BatchReply) -> Self {
+        let BatchReply { version, bytes, content_type, expires_at_ms, .. } = reply;
+        let ttl_left_ms = expires_at_ms.map(|at| at.saturating_sub(now_ms()));
+        Self { bytes: bytes.unwrap_or_default(), version, content_type, ttl_left_ms, staleness_ms: None }
+    }
+
+    /// Returns the value as a number, if it is one.
+    pub fn number(&self) -> Option<i64> {
+        number(&self.bytes)
+    }
 }
 
 /// Options of a write.
@@ -137,11 +153,7 @@ impl Client {
     /// Reads a cell. A missing cell is an error, see [`Error::is_not_found`].
     pub async fn get(&self, key: Key<'_>) -> Result<GetResponse, Error> {
         if let Some(reply) = self.send_in_body(key, &PutOptions::default(), || BatchOp::get(key)).await {
-            let BatchReply { version, bytes, content_type, expires_at_ms } = reply?;
-            let now_ms = UNIX_EPOCH.elapsed().map_or(0, |now| now.as_millis() as u64);
-            let (bytes, ttl_left_ms) =
-                (bytes.unwrap_or_default(), expires_at_ms.map(|at| at.saturating_sub(now_ms)));
-            return Ok(GetResponse { bytes, version, content_type, ttl_left_ms, staleness_ms: None });
+            return reply.map(GetResponse::of);
         }
         self.read(Request::strict(Method::GET, key.path_with(&self.freshness()))).await
     }

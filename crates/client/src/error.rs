@@ -6,6 +6,7 @@ use http::{StatusCode, header};
 use quoring_api::{
     command::{MAX_NAME_BYTES, Missing, Version},
     error::Outcome,
+    update::Refusal,
 };
 use serde::Deserialize;
 
@@ -162,6 +163,32 @@ impl Error {
     pub(super) fn own_lock(server: &Server, name: &str) -> Self {
         let detail = format!("this campaign already holds the lock {name:?}, and would wait for itself");
         Self::new(server, Kind::Invalid, Outcome::None, detail)
+    }
+
+    pub(super) fn invalid(server: &Server, detail: String) -> Self {
+        Self::new(server, Kind::Invalid, Outcome::None, detail)
+    }
+
+    /// Returns the error for a function whose reads no longer hold, with the status that its commit gets.
+    pub(super) fn conflict(server: &Server, detail: String) -> Self {
+        Self::new(server, Kind::Status(StatusCode::PRECONDITION_FAILED), Outcome::None, detail)
+    }
+
+    /// Returns the error for a function's update that its commit could not apply.
+    pub(super) fn refused(server: &Server, row: &str, why: Refusal) -> Self {
+        Self::new(server, Kind::Status(StatusCode::CONFLICT), Outcome::None, format!("{row:?}: {why}"))
+    }
+
+    /// Returns the error for a function that has reached its deadline.
+    pub(super) fn out_of_time(server: &Server, timeout: Duration, conflicts: u32) -> Self {
+        let detail = format!("the transaction function did not complete within {} ms", timeout.as_millis());
+        if conflicts == 0 {
+            return Self::new(server, Kind::TimedOut, Outcome::None, detail);
+        }
+        Self::conflict(
+            server,
+            format!("{detail}: until that deadline, {conflicts} of its runs had a conflict"),
+        )
     }
 
     pub(super) fn mirror_stopped(server: &Server) -> Self {
@@ -355,7 +382,8 @@ impl Error {
         self.status() == Some(StatusCode::NOT_FOUND)
     }
 
-    /// Returns whether a condition of the request did not hold.
+    /// Returns whether a condition of the request did not hold, or a function had conflicts until its
+    /// deadline.
     pub fn is_precondition_failed(&self) -> bool {
         self.status() == Some(StatusCode::PRECONDITION_FAILED)
     }

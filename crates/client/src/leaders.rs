@@ -1,4 +1,4 @@
-//! Finds the server that leads the shard of a request's row, so that no node has to forward the request.
+//! Finds the server that leads the shard of a request, so that no node has to forward the request.
 //!
 //! The client asks each of its own servers which arcs it leads, and so never learns of another address. An
 //! answer is only a hint: any node answers any request, so an outdated one costs a hop and nothing else. No
@@ -12,8 +12,13 @@ use std::{
 
 use http::uri::PathAndQuery;
 use percent_encoding::percent_decode_str;
-use quoring_api::bodies::cluster::AnyLedArcs;
+use quoring_api::{
+    bodies::cluster::AnyLedArcs, ids::Position, names::NameRange, partitioner::AnyPartitioner,
+};
+use serde::Deserialize;
 use tokio::time::Instant;
+
+use super::{Request, listing::RangeJson};
 
 /// How often a client in use asks each server, and how long it waits for the answer.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
@@ -63,11 +68,11 @@ impl Leaders {
         due
     }
 
-    /// Returns the server that is known to lead a row.
-    pub(super) fn find(&self, row: &str) -> Option<usize> {
+    /// Returns the server that is known to lead a destination.
+    pub(super) fn find(&self, destination: &Destination<'_>) -> Option<usize> {
         let (now, said) = (Instant::now(), self.said());
         let leads = |led: &AnyLedArcs| {
-            let position = led.partitioner.position(row);
+            let position = destination.position(led.partitioner);
             led.arcs[..led.arcs.partition_point(|arc| arc.start <= position)]
                 .last()
                 .is_some_and(|arc| arc.contains(position))
@@ -88,8 +93,73 @@ impl Leaders {
     }
 }
 
+/// The names that select the shard of a request.
+pub(super) enum Destination<'r> {
+    Row(Cow<'r, str>),
+    /// The shard with the highest position decides a transaction.
+    Transaction {
+        rows: Vec<String>,
+        ranges: Vec<NameRange>,
+    },
+}
+
+#[derive(Deserialize)]
+struct Items {
+    #[serde(default, rename = "if")]
+    conditions: Vec<Item>,
+    #[serde(default)]
+    then: Vec<Item>,
+}
+
+/// The names in a condition or an operation.
+#[derive(Deserialize)]
+struct Item {
+    #[serde(alias = "key")]
+    row: Option<String>,
+    #[serde(default)]
+    prefix: String,
+    from: Option<String>,
+    to: Option<String>,
+    lease: Option<String>,
+}
+
+impl<'r> Destination<'r> {
+    pub(super) fn of(request: &'r Request) -> Option<Self> {
+        if request.path.path() != "/txn" {
+            return row_of(&request.path).map(Self::Row);
+        }
+        let Items { conditions, then } = serde_json::from_slice(&request.body).ok()?;
+        let (mut rows, mut ranges) = (Vec::new(), Vec::new());
+        for Item { row, prefix, from, to, lease } in conditions.into_iter().chain(then) {
+            // The shard of a lease decides instead, and only nodes know the row of a lease.
+            if lease.is_some_and(|lease| lease != "keep") {
+                return None;
+            }
+            match row {
+                Some(row) => rows.push(row),
+                None => ranges.extend(RangeJson { table: None, prefix, from, to }.names()),
+            }
+        }
+        Some(Self::Transaction { rows, ranges })
+    }
+
+    fn position(&self, partitioner: AnyPartitioner) -> Position {
+        let end = |names: &NameRange| match (partitioner, &names.to) {
+            (AnyPartitioner::Ordered, Some(to)) => partitioner.position(to),
+            _ => partitioner.arc_of_names(names).last(),
+        };
+        match self {
+            Self::Row(row) => partitioner.position(row),
+            Self::Transaction { rows, ranges } => {
+                let rows = rows.iter().map(|row| partitioner.position(row));
+                rows.chain(ranges.iter().map(end)).max().unwrap_or_default()
+            }
+        }
+    }
+}
+
 /// Returns the row of a request that needs its leader. Any replica answers a read with a weaker consistency.
-pub(super) fn row_of(path: &PathAndQuery) -> Option<Cow<'_, str>> {
+fn row_of(path: &PathAndQuery) -> Option<Cow<'_, str>> {
     if path.query().is_some_and(|query| query.split('&').any(|pair| pair.starts_with("consistency="))) {
         return None;
     }

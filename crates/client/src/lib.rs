@@ -33,7 +33,7 @@
 //! | lists by name | [`Client::list_keys`], [`Client::list_rows`], with [`ListOptions`] |
 //! | ranges | [`Client::count_keys`], [`Client::delete_keys`], and the same for rows |
 //! | updates | [`Client::add`], [`Client::append`], [`Client::merge`] |
-//! | several rows atomically | [`Client::transact`] |
+//! | several rows atomically | [`Client::transact`], or a function with [`Client::transact_with`] |
 //! | reads at any replica | [`Client::with_consistency`], [`Client::session`] |
 //! | changes | [`Client::watch`], [`Client::poll_changes`], [`Client::wait_for`] |
 //! | a local copy | [`Client::mirror`] |
@@ -42,7 +42,7 @@
 //!
 //! Lists by name, ranges, updates, transactions, bounded reads and sessions need cluster version 5. Do not
 //! send them to a node of an older release: it ignores parameters that it does not know. Watches,
-//! leases and locks need cluster version 6.
+//! leases and locks need cluster version 6. Functions, and ranges in transactions, need version 12.
 //!
 //! # Errors
 //!
@@ -101,6 +101,7 @@ mod batch;
 mod consistency;
 mod transaction;
 
+mod function;
 mod watch;
 
 mod election;
@@ -120,6 +121,7 @@ mod error;
 mod home;
 mod identity;
 mod leaders;
+mod listing;
 mod liveness;
 mod message;
 mod operation;
@@ -159,8 +161,10 @@ pub use self::{
     data::{GetResponse, PutOptions, ScanOptions},
     election::Observer,
     error::{Error, FailedItem},
+    function::{Tx, TxPutOptions},
     kept_lease::{KeptLease, Lost},
-    lists::{Deleted, Entry, ListOptions, ListOrder, ListedKey, Named, Names, Page},
+    listing::{ListedKey, Listing, RangeCondition},
+    lists::{Deleted, Entry, ListOptions, ListOrder, Named, Names, Page},
     lock_guard::LockGuard,
     message::{IDEMPOTENCY_KEY, Request, Response},
     messages::{Message, MessageReply},

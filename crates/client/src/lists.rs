@@ -2,9 +2,13 @@
 
 use http::Method;
 use quoring_api::error::Outcome;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, de::DeserializeOwned};
 
-use super::{Client, Column, Error, Request, Row, Scan, ScanOptions, url::Path};
+use super::{
+    BatchOp, Client, Error, ListedKey, Request, Row, Scan, ScanOptions,
+    listing::{ListJson, RangeJson},
+    url::Path,
+};
 
 /// A range of keys, or of the rows of a table. Names are compared by their bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,6 +39,11 @@ impl Names {
     /// Leaves out this name and all after it.
     pub fn below(self, name: impl Into<String>) -> Self {
         Self { to: Some(name.into()), ..self }
+    }
+
+    pub(super) fn in_transaction(self, table: Option<&str>) -> RangeJson {
+        let Self { prefix, from, to } = self;
+        RangeJson { table: table.map(str::to_owned), prefix: prefix.unwrap_or_default(), from, to }
     }
 
     fn options(&self) -> ScanOptions {
@@ -86,7 +95,7 @@ impl ListOptions {
         Self { has_values, page: ScanOptions { names_only: !has_values, ..self.page }, ..self }
     }
 
-    /// Sets the most entries of a page, 1 to 10,000.
+    /// Sets the most entries of a page, 1 to 10,000. A list in a transaction has only one page.
     pub fn limit(self, limit: u32) -> Self {
         Self { page: ScanOptions { limit: Some(limit), ..self.page }, ..self }
     }
@@ -94,6 +103,19 @@ impl ListOptions {
     /// Goes on after the page that has this [`Page::next`].
     pub fn cursor(self, cursor: impl Into<String>) -> Self {
         Self { page: ScanOptions { cursor: Some(cursor.into()), ..self.page }, ..self }
+    }
+
+    pub(super) fn in_transaction(&self, table: Option<&str>) -> ListJson {
+        let ScanOptions { prefix, from, to, limit, cursor, names_only, .. } = self.page.clone();
+        ListJson {
+            range: Names { prefix, from, to }.in_transaction(table),
+            reverse: self.order == ListOrder::Reverse,
+            limit,
+            values: if table.is_some() { !names_only } else { self.has_values },
+            order: (self.order == ListOrder::Ring).then_some("ring"),
+            delimiter: self.delimiter.clone(),
+            cursor,
+        }
     }
 
     /// Returns the path with the parameters that `page` does not have.
@@ -104,6 +126,19 @@ impl ListOptions {
             ("delimiter", self.delimiter.clone()),
             flag("values", self.has_values),
         ])
+    }
+}
+
+impl BatchOp {
+    /// Lists flat keys by name, as they were before the transaction. The result is a
+    /// [listing](crate::BatchReply::listing). Only a transaction accepts this, without a delimiter or cursor.
+    pub fn list_keys(options: &ListOptions) -> Self {
+        Self::list(options.in_transaction(None))
+    }
+
+    /// Works as [`BatchOp::list_keys`] for the rows of a table. The table need not exist.
+    pub fn list_rows(table: &str, options: &ListOptions) -> Self {
+        Self::list(options.in_transaction(Some(table)))
     }
 }
 
@@ -142,17 +177,6 @@ impl Named for ListedKey {
     fn name(&self) -> &str {
         &self.key
     }
-}
-
-/// A flat key in a list.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct ListedKey {
-    /// The key.
-    pub key: String,
-    /// Its version, and its value if [that was asked for](ListOptions::values).
-    #[serde(flatten)]
-    pub cell: Column,
 }
 
 /// A page of a list. It may be empty although more follow.
@@ -219,8 +243,8 @@ fn flag(name: &'static str, is_set: bool) -> (&'static str, Option<String>) {
 
 /// # Lists by name
 ///
-/// No list is a snapshot, but a name that exists throughout appears exactly once. Listing or counting a table
-/// without cells is an error, see [`Error::is_not_found`].
+/// None of these is a snapshot, but a name that exists throughout appears exactly once. Listing or counting a
+/// table without cells is an error, see [`Error::is_not_found`].
 impl Client {
     /// Lists flat keys, and fetches page after page.
     pub fn list_keys(&self, options: &ListOptions) -> Scan<Entry<ListedKey>> {

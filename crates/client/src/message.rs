@@ -49,6 +49,18 @@ impl Request {
         request
     }
 
+    /// Creates a batch or a transaction. A key that was drawn at random for this one request saves the round
+    /// in which a node looks for another use of it.
+    pub(super) fn of_operations(path: &'static str, random_key: Option<u128>) -> Self {
+        let mut request = Self::strict(Method::POST, PathAndQuery::from_static(path));
+        if let Some(key) = random_key {
+            let key = key.to_string().parse().expect("digits are a header value");
+            request.headers.insert(IDEMPOTENCY_KEY, key);
+            request.headers.insert("prefer", HeaderValue::from_static("handling=strict, random-key"));
+        }
+        request
+    }
+
     pub(super) fn is_renewal(&self) -> bool {
         self.method == Method::PATCH && self.path.path().starts_with("/leases/")
     }

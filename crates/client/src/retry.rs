@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::{
     Client, Error, Request, Response, Server,
     error::Remedy,
-    leaders::{Leaders, REFRESH_INTERVAL, row_of},
+    leaders::{Destination, Leaders, REFRESH_INTERVAL},
 };
 
 /// The pause before a server is asked for the second time. It doubles with each round over the servers.
@@ -99,14 +99,14 @@ impl Client {
         }
     }
 
-    /// Returns the server that is known to lead a request's row, and asks those whose answer is due.
+    /// Returns the server that is known to lead a request's shard, and asks those whose answer is due.
     fn leader_of(&self, request: &Request) -> Option<usize> {
         let leaders = self.leaders.as_ref().filter(|_| self.servers().len() > 1)?;
-        let row = row_of(&request.path)?;
+        let destination = Destination::of(request)?;
         for server in leaders.take_due() {
             tokio::spawn(self.detached().ask_for_arcs(server, Arc::clone(leaders)));
         }
-        leaders.find(&row)
+        leaders.find(&destination)
     }
 
     async fn ask_for_arcs(self, server: usize, leaders: Arc<Leaders>) {

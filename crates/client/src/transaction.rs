@@ -1,14 +1,15 @@
 //! Transactions: conditions and operations on any rows, of which all are applied or none.
 
 use bytes::Bytes;
-use http::{Method, uri::PathAndQuery};
 use quoring_api::{command::Version, error::Outcome};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    BatchOp, BatchReply, Client, Error, FailedItem, IDEMPOTENCY_KEY, Key, LockGuard, Lost, Request,
+    BatchOp, BatchReply, Client, Error, FailedItem, IDEMPOTENCY_KEY, Key, LockGuard, Lost, Names, Request,
     batch::{CellJson, parse_result},
+    listing::{RangeCondition, RangeJson},
+    message::unique_number,
     value::ValueJson,
 };
 
@@ -33,6 +34,12 @@ enum Check {
         #[serde(flatten)]
         expected: Expected,
     },
+    Range {
+        #[serde(flatten)]
+        range: RangeJson,
+        #[serde(flatten)]
+        expected: Expected,
+    },
     Lease {
         lease: String,
     },
@@ -49,6 +56,7 @@ enum Expected {
     Version { version: Version },
     Existence { exists: bool },
     Value(ValueJson),
+    Digest { digest: String },
 }
 
 impl Transaction {
@@ -82,6 +90,26 @@ impl Transaction {
         self.check(key, Expected::Value(ValueJson::of(value.as_ref())))
     }
 
+    /// Adds a condition on a range of flat keys.
+    pub fn if_keys(self, names: &Names, condition: RangeCondition) -> Self {
+        self.if_range(names.clone().in_transaction(None), condition)
+    }
+
+    /// Adds a condition on a range of the rows of a table.
+    pub fn if_rows(self, table: &str, names: &Names, condition: RangeCondition) -> Self {
+        self.if_range(names.clone().in_transaction(Some(table)), condition)
+    }
+
+    pub(super) fn if_range(mut self, range: RangeJson, condition: RangeCondition) -> Self {
+        let expected = match condition {
+            RangeCondition::Empty => Expected::Existence { exists: false },
+            RangeCondition::NotEmpty => Expected::Existence { exists: true },
+            RangeCondition::Digest(digest) => Expected::Digest { digest },
+        };
+        self.conditions.push(Check::Range { range, expected });
+        self
+    }
+
     /// Adds the condition that a lease has not ended.
     pub fn if_lease(mut self, lease: impl Into<String>) -> Self {
         self.conditions.push(Check::Lease { lease: lease.into() });
@@ -99,7 +127,7 @@ impl Transaction {
         self.if_lock(guard.name(), guard.lease().id(), guard.token())
     }
 
-    /// Adds an operation. Writes happen in order, and a get sees the state before the transaction.
+    /// Adds an operation. Writes happen in order, and a get or a list sees the state before the transaction.
     pub fn then(mut self, operation: BatchOp) -> Self {
         self.operations.push(operation);
         self
@@ -170,7 +198,8 @@ impl Client {
 
     /// Works as [`Client::transact`] for the JSON of `POST /txn`, and returns the JSON of the response.
     pub async fn transact_json(&self, body: Bytes, idempotency_key: Option<&str>) -> Result<Bytes, Error> {
-        let only_reads = |outline: Outline| outline.then.iter().all(|operation| operation.op == "get");
+        let only_reads =
+            |outline: Outline| outline.then.iter().all(|operation| matches!(&*operation.op, "get" | "list"));
         let is_write = !serde_json::from_slice(&body).is_ok_and(only_reads);
         let read = |body: Bytes| serde_json::from_slice::<Results>(&body).is_ok().then_some(body);
         self.send_transaction(body, is_write, idempotency_key, read).await
@@ -184,8 +213,8 @@ impl Client {
         read: impl FnOnce(Bytes) -> Option<T>,
     ) -> Result<T, Error> {
         // A key would make a snapshot leave a record.
-        let request = if is_write { Request::write } else { Request::strict };
-        let mut request = Request { body, ..request(Method::POST, PathAndQuery::from_static("/txn")) };
+        let random_key = (is_write && idempotency_key.is_none()).then(unique_number);
+        let mut request = Request { body, ..Request::of_operations("/txn", random_key) };
         if let Some(key) = idempotency_key {
             let key = key.parse().map_err(|_| Error::invalid_header(self.server(), IDEMPOTENCY_KEY))?;
             request.headers.insert(IDEMPOTENCY_KEY, key);

@@ -1,5 +1,7 @@
 //! Values and numbers, as single requests and batches both carry them.
 
+use std::time::UNIX_EPOCH;
+
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Serialize;
 
@@ -29,6 +31,11 @@ pub struct Bounds {
     /// The greatest result.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max: Option<i64>,
+}
+
+/// Returns the milliseconds since 1970, which turn the TTL of a value into its expiry and back.
+pub(super) fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().map_or(0, |now| now.as_millis() as u64)
 }
 
 /// Reads a number, which is stored as decimal text.

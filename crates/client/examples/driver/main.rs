@@ -1,6 +1,7 @@
 //! Lets the scenarios of `tests/clients` and the benchmark of `benches/clients` use this client. It reads one
 //! command a line, and prints one answer. `tests/clients/drivers/__init__.py` describes the commands.
 
+mod functions;
 mod loads;
 
 use std::{error::Error as StdError, sync::Arc, time::Duration};
@@ -68,6 +69,9 @@ async fn connect(command: &Command) -> Outcome<Client> {
     builder = builder.timeout(command.seconds("timeout"));
     if let Some(path) = command.0["token_file"].as_str() {
         builder = builder.token_file(path);
+    }
+    if command.0["straight_to_leaders"] == true {
+        builder = builder.straight_to_leaders();
     }
     let client = builder.build()?;
     Ok(if command.0["discover"] == true { client.discover().await? } else { client })
@@ -178,6 +182,7 @@ impl Driver {
                 let put = Transaction::new().then(BatchOp::put(command.key(), command.value()));
                 self.guard.as_ref().ok_or("no lock")?.transact(&put).await?;
             }
+            "transact" => return functions::run(&client, self.guard.as_ref(), command).await,
             "until_lost" => drop(self.guard.as_ref().ok_or("no lock")?.lost().await),
             "unlock" => self.guard.take().ok_or("no lock")?.release().await?,
             "campaign" => {
@@ -219,6 +224,9 @@ fn main() -> Outcome<()> {
         let command = Command(serde_json::from_str(&line?)?);
         let answer = match runtime.block_on(Box::pin(driver.run(&command))) {
             Ok(result) => json!({ "result": result }),
+            Err(error) if error.is::<functions::Unequal>() => {
+                json!({"error": "Unequal", "text": error.to_string()})
+            }
             Err(error) => {
                 json!({"error": error.downcast_ref().map_or("BadInput", kind_of), "text": error.to_string()})
             }

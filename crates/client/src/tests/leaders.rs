@@ -97,3 +97,25 @@ async fn a_server_that_refuses_the_question_still_serves() {
     client.get(KEY).await.unwrap();
     assert!(lines(&log).iter().all(|line| line == "GET /ring/led"), "{:?}", lines(&log));
 }
+
+#[tokio::test]
+async fn a_transaction_goes_to_the_leader_of_its_highest_position() {
+    let ((first, _), (second, at_second)) = (leader('a', 'm', 200).await, leader('m', 'z', 200).await);
+    let client = builder(&[&first, &second]).straight_to_leaders().build().unwrap();
+    let put = |key| BatchOp::put(Key::Flat(key), Bytes::new());
+    let low = || Transaction::new().then(put("b"));
+    for (transaction, is_at_second) in [
+        (low(), false),
+        (low().then(put("n").keep_lease()).then(put("c")), true),
+        (low().if_absent(Key::cell("a", "n", "a")), true),
+        (low().if_keys(&Names::all().below("p"), RangeCondition::Empty), true),
+        (low().then(BatchOp::list_keys(&ListOptions::new(&Names::prefix("c")))), false),
+        (low().then(put("n").lease("l")), false),
+    ] {
+        at_second.lock().unwrap().clear();
+        read_until_seen(&client, "n", &at_second).await;
+        // These servers answer without results.
+        client.transact(&transaction).await.unwrap_err();
+        assert_eq!(seen(&at_second).contains(&"/txn".to_owned()), is_at_second, "{transaction:?}");
+    }
+}

@@ -2,6 +2,7 @@
 
 mod applications;
 mod discovery;
+mod functions;
 mod homes;
 mod leaders;
 mod leases;

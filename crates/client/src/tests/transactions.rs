@@ -92,3 +92,40 @@ async fn only_a_transaction_that_writes_can_have_an_unknown_outcome() {
         assert_eq!(keys(&log), key_count);
     }
 }
+
+#[tokio::test]
+async fn ranges_have_the_form_of_the_contract_and_need_no_key() {
+    let rows = json!([{ "row": "r", "columns": { "c": { "version": 3, "value": "x" } } }]);
+    let result = json!({ "status": 200, "rows": rows, "digest": "e", "more": true });
+    let (server, log) = scripted(&[ok(json!({ "results": [result] }))]).await;
+    let (client, names) = (patient(&[&server]), Names::prefix("r").at_least("q").below("s"));
+    let transaction = Transaction::new()
+        .if_keys(&Names::all(), RangeCondition::Empty)
+        .if_rows("t", &names, RangeCondition::Digest("d".into()))
+        .then(BatchOp::list_rows("t", &ListOptions::new(&Names::all()).order(ListOrder::Reverse).limit(1)));
+    let reply = client.transact(&transaction).await.unwrap().remove(0).unwrap();
+    let listing = reply.listing().unwrap();
+    assert_eq!((json!(listing.rows), &*listing.digest, listing.more), (rows, "e", true));
+    let expected = json!({
+        "if": [
+            { "prefix": "", "exists": false },
+            { "table": "t", "prefix": "r", "from": "q", "to": "s", "digest": "d" },
+        ],
+        "then": [{ "op": "list", "table": "t", "prefix": "", "reverse": true, "limit": 1, "values": true }],
+    });
+    client.transact_json(expected.to_string().into(), None).await.unwrap();
+    assert_eq!((first_body(&log), keys(&log)), (expected, 0));
+}
+
+#[tokio::test]
+async fn only_a_generated_key_is_marked_as_random() {
+    let (server, log) = scripted(&[refusal(504, None), refusal(400, None)]).await;
+    let (client, ops) = (patient(&[&server]), [BatchOp::delete(KEY)]);
+    client.transact(&transfer()).await.unwrap_err();
+    client.batch(&ops).await.unwrap_err();
+    client.transact(&transfer().idempotency_key("mine")).await.unwrap_err();
+    client.batch_with_key(&ops, "mine").await.unwrap_err();
+    client.write_batch(7, "[]".into()).await.unwrap_err();
+    let sent: Vec<_> = log.lock().unwrap().iter().map(|request| request.headers["prefer"].clone()).collect();
+    assert_eq!(sent, [["handling=strict, random-key"; 3], ["handling=strict"; 3]].concat());
+}

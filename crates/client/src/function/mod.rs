@@ -1,0 +1,9 @@
+//! Transaction functions: the client records what a function reads, buffers what it writes, and commits the
+//! writes on the condition that the reads still hold.
+
+mod reads;
+mod runs;
+mod tx;
+mod writes;
+
+pub use self::{tx::Tx, writes::TxPutOptions};

@@ -1,0 +1,151 @@
+//! Runs a function until one run has seen a consistent state, and commits that run.
+//!
+//! Reads by several requests may show a state that never existed. Whatever follows from them, be it a result,
+//! an error, a panic or a refused request, reaches the caller only after one transaction has confirmed them.
+
+use std::{
+    future::poll_fn,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    pin::pin,
+    task::Poll,
+    time::Duration,
+};
+
+use quoring_api::error::Outcome;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::tx::{Run, Tx};
+use crate::{Client, Error, FailedItem, LockGuard, Lost, Transaction, retry::LONGEST_PAUSE};
+
+/// The pause after a first conflict is up to this long, or as long as a run. It doubles with each conflict.
+const FIRST_CONFLICT_PAUSE: Duration = Duration::from_millis(2);
+
+/// Ends a run even if its call is cancelled.
+struct Ending(Tx);
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        self.0.end();
+    }
+}
+
+/// # Transaction functions
+impl Client {
+    /// Runs a function as one strictly serializable transaction. Its writes are applied if it returns `Ok`.
+    /// After a conflict it runs again, so it should have no effects except through its [`Tx`].
+    ///
+    /// A run may see an inconsistent state, but its result, error or panic then does not reach the caller. If
+    /// a call of the `Tx` fails, the caller gets that error, whatever the function makes of it.
+    ///
+    /// All runs share the client's [timeout](crate::Builder::timeout), at which the function is dropped. If
+    /// it has had conflicts, the error is [`Error::is_precondition_failed`]. A commit that has begun gets a
+    /// timeout of its own to learn its outcome, and otherwise is [`Error::may_have_been_applied`].
+    ///
+    /// ```no_run
+    /// # use quoring_client::{Client, Error, Key, ListOptions, Names};
+    /// async fn book(client: &Client, guest: &str) -> Result<bool, Error> {
+    ///     client.transact_with(|tx| async move {
+    ///         let has_room = tx.list_keys(&ListOptions::new(&Names::prefix("room/7/"))).await?.len() < 5;
+    ///         if has_room {
+    ///             tx.put(Key::Flat(&format!("room/7/{guest}")), "booked".into())?;
+    ///         }
+    ///         Ok(has_room)
+    ///     })
+    ///     .await
+    /// }
+    /// ```
+    pub async fn transact_with<T, E, F>(&self, function: impl FnMut(Tx) -> F) -> Result<T, E>
+    where
+        E: From<Error>,
+        F: Future<Output = Result<T, E>>,
+    {
+        self.run_function(None, function).await
+    }
+
+    async fn run_function<T, E, F>(
+        &self,
+        fence: Option<&LockGuard>,
+        mut function: impl FnMut(Tx) -> F,
+    ) -> Result<T, E>
+    where
+        E: From<Error>,
+        F: Future<Output = Result<T, E>>,
+    {
+        let deadline = Instant::now() + self.timeout();
+        let (mut conflicts, mut fastest) = (0_u32, LONGEST_PAUSE);
+        loop {
+            let (began, tx) = (Instant::now(), Ending(Tx::begin(self)));
+            let mut running = pin!(async { function(tx.0.clone()).await });
+            let caught =
+                poll_fn(|context| match catch_unwind(AssertUnwindSafe(|| running.as_mut().poll(context))) {
+                    Ok(poll) => poll.map(Ok),
+                    Err(panic) => Poll::Ready(Err(panic)),
+                });
+            let Ok(result) = timeout_at(deadline, caught).await else { break };
+            let has_succeeded = matches!(result, Ok(Ok(_)));
+            match Box::pin(self.conclude(tx.0.end(), has_succeeded, fence)).await {
+                Ok(()) => return result.unwrap_or_else(|panic| resume_unwind(panic)),
+                Err(error) if error.may_have_been_applied() => return Err(error.into()),
+                Err(error) if fence.is_some() && error.failed() == Some(FailedItem::Condition(0)) => {
+                    return Err(Error::lease_lost(error.server(), Lost::Released).into());
+                }
+                Err(error) if error.is_precondition_failed() => drop(result),
+                Err(error) => return Err(error.into()),
+            }
+            // Rivals take about as long as this function, so a much shorter pause would not separate them.
+            fastest = fastest.min(began.elapsed());
+            let longest = LONGEST_PAUSE.min(fastest.max(FIRST_CONFLICT_PAUSE) * (1 << conflicts.min(16)));
+            let again_at = Instant::now() + longest.mul_f64(rand::random());
+            conflicts += 1;
+            if again_at >= deadline {
+                break;
+            }
+            sleep_until(again_at).await;
+        }
+        Err(Error::out_of_time(self.server(), self.timeout(), conflicts).into())
+    }
+
+    /// Commits a run, or else confirms its reads. A conflict is [`Error::is_precondition_failed`].
+    async fn conclude(&self, run: Run, has_succeeded: bool, fence: Option<&LockGuard>) -> Result<(), Error> {
+        let Run { reads, writes, mut failure } = run;
+        // A node names the first condition that fails, and a conflict must not hide a lost lock.
+        let conditions =
+            || reads.add_conditions(fence.into_iter().fold(Transaction::new(), Transaction::if_held));
+        if has_succeeded && failure.is_none() && !writes.is_empty() {
+            let mut commit = conditions();
+            for (cell, pending) in writes {
+                commit = pending.into_operations(cell.key()).fold(commit, Transaction::then);
+            }
+            match self.transact(&commit).await {
+                Ok(_) => return Ok(()),
+                // The shard records this verdict under the commit's key, so it holds for every attempt.
+                Err(error)
+                    if error.failed().is_some() && (error.is_precondition_failed() || error.is_refused()) =>
+                {
+                    return Err(error.with_outcome(Outcome::None));
+                }
+                Err(error) => failure = Some(error),
+            }
+        }
+        let needs_no_proof = failure.as_ref().is_some_and(|error| {
+            error.is_precondition_failed() || error.may_have_been_applied() || error.is_passing()
+        });
+        if !needs_no_proof && (reads.requests > 1 || fence.is_some()) {
+            self.transact(&conditions()).await?;
+        }
+        failure.map_or(Ok(()), Err)
+    }
+}
+
+impl LockGuard {
+    /// Works as [`Client::transact_with`], with the further condition that the lock is still held. If it is
+    /// not, nothing is applied, and the error is [`Error::is_gone`], even for a function that only reads.
+    pub async fn transact_with<T, E, F>(&self, function: impl FnMut(Tx) -> F) -> Result<T, E>
+    where
+        E: From<Error>,
+        F: Future<Output = Result<T, E>>,
+    {
+        self.lease().check_process()?;
+        self.client.run_function(Some(self), function).await
+    }
+}
