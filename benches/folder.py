@@ -1,10 +1,12 @@
 """Measures what one folder of ten keys costs as the shards grow in number: python3 benches/folder.py BINARY
 
-Times are the processor time of all three nodes, less what the idle nodes used just before.
+Times are the processor time of all three nodes, less what the idle nodes used just before. The mean latency of
+one client follows in brackets.
 """
 
 import argparse
 import contextlib
+import functools
 import http.client
 import json
 import os
@@ -14,14 +16,17 @@ import subprocess
 import sys
 import tempfile
 import time
+import uuid
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from idle import NODES, READY_SECONDS, free_ports, processor_seconds, wait_until_ready
 
 KEYS = [f"app/{number}" for number in range(10)]
-TRANSACTION = json.dumps({"then": [{"op": "put", "key": key, "value": "x" * 32} for key in KEYS]})
+PUTS = [{"op": "put", "key": key, "value": "x" * 32} for key in KEYS]
+LIST = {"op": "list", "prefix": "app/"}
 IDLE_WATCHES = 40
 PUTS_PER_SHARD = 4
 ANSWER_SECONDS = 60
@@ -50,15 +55,25 @@ class Cluster:
     pids: list[int]
     connections: list[http.client.HTTPConnection]
 
-    def ask(self, turn: int, method: str, target: str, body: str | None = None) -> bytes:
+    def ask(
+        self, turn: int, method: str, target: str, body: str | None = None, headers: dict[str, str] | None = None
+    ) -> bytes:
         """Sends a request to the node whose turn it is, so that the place of a leader does not matter."""
         connection = self.connections[turn % NODES]
-        connection.request(method, target, body)
+        connection.request(method, target, body, headers or {})
         response = connection.getresponse()
         answer = response.read()
         if response.status != 200:
             raise Failure(f"{method} {target}: {response.status} {answer.decode()}")
         return answer
+
+    def transact(self, turn: int, operations: list[dict[str, str]], *conditions: dict[str, str]) -> dict[str, Any]:
+        """Sends a transaction with the headers of Quoring's clients, and returns its first result."""
+        headers = {"prefer": "handling=strict"}
+        if any(operation["op"] == "put" for operation in operations):
+            headers = {"prefer": "handling=strict, random-key", "idempotency-key": uuid.uuid4().hex}
+        body = json.dumps({"if": conditions, "then": operations})
+        return dict(json.loads(self.ask(turn, "POST", "/txn", body, headers))["results"][0])
 
     def reconnect(self) -> None:
         """Replaces the connections, as a node closes those that stay idle."""
@@ -128,7 +143,7 @@ def started(binary: Path, partitioner: str, shards: int) -> Iterator[Cluster]:
         for port in ports:
             wait_until_ready(port)
         wait_for_leaders(cluster, shards)
-        cluster.ask(0, "POST", "/txn", TRANSACTION)
+        cluster.transact(0, PUTS)
         yield cluster
 
 
@@ -161,29 +176,45 @@ def cost(cluster: Cluster, idle: float, seconds: float, action: Callable[[int], 
         for turn in range(done, done + NODES):
             action(turn)
         done += NODES
-    spent = cluster.used() - used - idle * (time.monotonic() - begun)
-    return f"{1000 * spent / done:.2f} ms"
+    elapsed = time.monotonic() - begun
+    spent = cluster.used() - used - idle * elapsed
+    return f"{1000 * spent / done:.2f} ms ({1000 * elapsed / done:.2f} ms)"
+
+
+def whole(listed: dict[str, Any]) -> dict[str, Any]:
+    if len(listed["keys"]) != len(KEYS):
+        raise Failure("a list did not find the keys of the folder")
+    return listed
+
+
+def run_function(cluster: Cluster, turn: int) -> None:
+    """Sends the requests of a function that lists the folder and changes one of its keys."""
+    unchanged = {"prefix": LIST["prefix"], "digest": whole(cluster.transact(turn, [LIST]))["digest"]}
+    cluster.transact(turn, [{**PUTS[0], "ttl": "keep", "lease": "keep"}], unchanged)
+
+
+REQUESTS: dict[str, Callable[[Cluster, int], object]] = {
+    "a get": lambda cluster, turn: cluster.ask(turn, "GET", f"/kv/{KEYS[turn % len(KEYS)]}"),
+    "a list": lambda cluster, turn: whole(json.loads(cluster.ask(turn, "GET", "/kv?prefix=app/"))),
+    "a range, read-only": lambda cluster, turn: whole(cluster.transact(turn, [LIST])),
+    "a transaction of its ten keys": lambda cluster, turn: cluster.transact(turn, PUTS),
+    "a range and a write, in one request": lambda cluster, turn: whole(cluster.transact(turn, [LIST, PUTS[0]])),
+    "a range and a write, as a function": run_function,
+}
 
 
 def measure(cluster: Cluster, shards: int, args: argparse.Namespace) -> dict[str, str]:
     """Returns one column of the table."""
-
-    def list_folder(turn: int) -> None:
-        if len(json.loads(cluster.ask(turn, "GET", "/kv?prefix=app/"))["keys"]) != len(KEYS):
-            raise Failure("a list did not find the keys of the folder")
-
-    requests: dict[str, Callable[[int], object]] = {
-        "a get": lambda turn: cluster.ask(turn, "GET", f"/kv/{KEYS[turn % len(KEYS)]}"),
-        "a list": list_folder,
-        "a transaction of its ten keys": lambda turn: cluster.ask(turn, "POST", "/txn", TRANSACTION),
-    }
     wait_until_settled(cluster, args.idle)
     column, idle_shares = {}, []
-    for name, ask in requests.items():
-        idle_shares.append(cluster.share(args.idle))
-        column[name] = cost(cluster, idle_shares[-1], args.seconds, ask)
+    for name, ask in REQUESTS.items():
+        if not args.only or any(part in name for part in args.only):
+            idle_shares.append(cluster.share(args.idle))
+            # The work that follows a transaction may raise the last share.
+            column[name] = cost(cluster, statistics.median(idle_shares), args.seconds, functools.partial(ask, cluster))
+    if args.only:
+        return column
 
-    # Both rows of watches subtract the median, as the work that follows the transactions may raise the last share.
     idle = statistics.median([*idle_shares, cluster.share(args.idle)])
     column["opening a watch"] = cost(
         cluster, idle, args.seconds, lambda turn: cluster.watch(turn, f"new{turn}/").close(), MOST_OPENINGS
@@ -232,6 +263,7 @@ def main() -> None:
     parser.add_argument("binary", type=Path)
     parser.add_argument("--partitioners", type=lambda text: text.split(","), default="xxh3,folders")
     parser.add_argument("--shards", type=lambda text: [int(part) for part in text.split(",")], default="3,48,512")
+    parser.add_argument("--only", action="append", default=[], help="only requests whose names hold this; no watches")
     parser.add_argument("--seconds", type=float, default=1.5, help="seconds for which each request is repeated")
     parser.add_argument("--idle", type=float, default=2, help="seconds of each measurement of the idle cost")
     parser.add_argument("--settle", type=float, default=6, help="least seconds before idle watches are measured")
@@ -239,6 +271,9 @@ def main() -> None:
     watchable = f"only check that a folder can be watched under folders, at {MOST_SHARDS} shards or at SHARDS"
     parser.add_argument("--watchable", type=int, nargs="?", const=MOST_SHARDS, metavar="SHARDS", help=watchable)
     args = parser.parse_args()
+    for part in args.only:
+        if not any(part in name for name in REQUESTS):
+            parser.error(f"--only '{part}' matches none of {list(REQUESTS)}")
     try:
         if args.watchable:
             check_watchable(args.binary, args.watchable)

@@ -1,4 +1,5 @@
-//! Lists, transactions, transfers and a counter beside etcd: `cargo bench --bench cluster -- --applications`.
+//! Lists, transactions, functions, a counter, and puts and gets among many keys, beside etcd:
+//! `cargo bench --bench cluster -- --applications`.
 //!
 //! The systems of a table are up together and take short turns, in rotating order, because the speed of a
 //! shared machine drifts. The load always comes from `quoring bench`, so this program need not be optimised.
@@ -7,7 +8,7 @@ use std::{
     collections::{BTreeMap, btree_map::Entry},
     fs,
     path::Path,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use quoring_api::units::parse_duration_ms;
@@ -27,6 +28,12 @@ const LISTED_KEYS: u64 = 10;
 
 /// Connections of a smoke run. The last operations of many contending clients take seconds to finish.
 const SMOKE_CONNECTIONS: u32 = 4;
+
+/// Warming makes one get for this many keys. A block of 4 KiB holds about 13, so about 1 % stay unread.
+const KEYS_PER_WARMING_GET: u64 = 3;
+
+/// A restart takes etcd long, so a table of restarts has one turn for this many rounds.
+const ROUNDS_PER_RESTART: u32 = 3;
 
 /// A column: its heading, its place in a run's result, the decimals shown, and which of the turns is shown.
 type Figure = (&'static str, &'static str, usize, fn(&Spread) -> f64);
@@ -57,6 +64,17 @@ struct Setup {
 /// The systems that are up, each with its directory.
 type Systems = BTreeMap<Setup, (Box<dyn System>, TempDir)>;
 
+/// The state of the caches in a table's turns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Caches {
+    /// As loading and the earlier tables have left them.
+    AsFound,
+    /// Gets have read nearly every block before the first turn.
+    Warm,
+    /// Each turn begins as soon as all nodes have restarted. The kernel's page cache is left alone.
+    Restarted,
+}
+
 /// One line of a table.
 struct Side {
     name: &'static str,
@@ -64,6 +82,8 @@ struct Side {
     workload: &'static str,
     /// The load chooses among this many keys.
     keys: u64,
+    /// The flag that names another client than the load's own.
+    client: Option<&'static str>,
 }
 
 /// Sides that take turns, and are compared with the first.
@@ -73,6 +93,7 @@ struct Comparison {
     duration: Duration,
     /// The figure whose ratios are shown.
     compared: &'static str,
+    caches: Caches,
     sides: Vec<Side>,
 }
 
@@ -102,7 +123,11 @@ pub(crate) fn measure(options: &Options, etcd: &Path, versions: &Value) -> Resul
                 place.insert(side.system.start(options, etcd)?);
             }
         }
-        let runs = comparison.run(options, &systems)?;
+        if comparison.caches == Caches::Warm && (index == 0 || comparisons[index - 1].caches != Caches::Warm)
+        {
+            comparison.warm(options, &systems)?;
+        }
+        let runs = comparison.run(options, &mut systems)?;
         println!("{}", comparison.text(&runs));
         let names = comparison.sides.iter().map(|side| side.name);
         all.insert(comparison.title, names.zip(runs).collect::<BTreeMap<_, _>>());
@@ -111,6 +136,9 @@ pub(crate) fn measure(options: &Options, etcd: &Path, versions: &Value) -> Resul
         fs::write(options.results(), serde_json::to_vec_pretty(&results)?)?;
     }
     println!("Medians of {} turns, or their extremes, with {keys} keys; {versions}", options.rounds);
+    if comparisons.iter().any(|comparison| comparison.caches == Caches::Restarted) {
+        println!("Turns after a restart: {}", options.rounds.div_ceil(ROUNDS_PER_RESTART));
+    }
     println!("All runs are in {}.\n", options.results().display());
     Ok(())
 }
@@ -123,70 +151,116 @@ impl Setup {
         let system = start(options, self.name, Some(etcd), dir.path())?;
         let keys = format!("--keys={}", self.keys);
         let words: Vec<_> = ["--load", "--connections=16", &keys].into_iter().chain(self.layout).collect();
-        bench(&*system, &words)?;
+        if self.keys > 0 {
+            bench(&*system, &words)?;
+        }
         Ok((system, dir))
     }
 }
 
-/// Returns the comparisons. Lists come first: after writes, a system that wrote more has more to read.
-fn comparisons(keys: u64, duration: Duration) -> [Comparison; 8] {
+/// Returns the comparisons. Reads come first: after writes, a system that wrote more has more to read.
+fn comparisons(keys: u64, duration: Duration) -> [Comparison; 15] {
     let full = Setup { name: "serve", keys, layout: None };
-    let (alone, etcd) = (Setup { keys: LISTED_KEYS, ..full }, Setup { name: "etcd", ..full });
+    let (alone, empty) = (Setup { keys: LISTED_KEYS, ..full }, Setup { keys: 0, ..full });
+    let folders = Setup { name: "folders", keys, layout: Some("--layout=folders") };
+    let side = |name, system, workload| Side { name, system, workload, keys, client: None };
     let latency = |title, workload| Comparison {
         title,
         connections: 1,
         duration: duration / 2,
         compared: LATENCY,
+        caches: Caches::AsFound,
         sides: vec![
-            Side { name: "alone", system: alone, workload, keys: LISTED_KEYS },
-            Side { name: "the same among all", system: full, workload, keys: LISTED_KEYS },
-            Side { name: "random ones among all", system: full, workload, keys },
+            Side { keys: LISTED_KEYS, ..side("alone", alone, workload) },
+            Side { keys: LISTED_KEYS, ..side("the same among all", full, workload) },
+            side("random ones among all", full, workload),
         ],
     };
-    let rate = |title, workload, duration| Comparison {
+    let rate = |title, system: Setup, workload, duration| Comparison {
         title,
         connections: 64,
         duration,
         compared: RATE,
+        caches: Caches::AsFound,
         sides: vec![
-            Side { name: "etcd", system: etcd, workload, keys },
-            Side { name: "Quoring", system: full, workload, keys },
+            side("etcd", Setup { name: "etcd", ..system }, workload),
+            side(if system == folders { "Quoring, under folders" } else { "Quoring" }, system, workload),
         ],
     };
-    let in_folders = |title, workload, duration| {
-        let setup = |name| Setup { name, keys, layout: Some("--layout=folders") };
-        let sides = vec![
-            Side { name: "etcd", system: setup("etcd"), workload, keys },
-            Side { name: "Quoring, under folders", system: setup("folders"), workload, keys },
-        ];
-        Comparison { sides, ..rate(title, workload, duration) }
+    let plain =
+        |title, workload, caches, duration| Comparison { caches, ..rate(title, full, workload, duration) };
+    let functions = |title, system, workload| {
+        let mut comparison = rate(title, system, workload, duration * 2);
+        let rust = side("Quoring, Rust client to leaders", system, workload);
+        comparison.sides.push(Side { client: Some("--client=leaders"), ..rust });
+        comparison
     };
-    let mut lists = rate("10 keys by a random prefix", "list", duration);
-    lists.sides.push(Side { name: "Quoring, in ring order", system: full, workload: "ring-list", keys });
+    let mut lists = rate("10 keys by a random prefix", full, "list", duration);
+    lists.sides.push(side("Quoring, in ring order", full, "ring-list"));
     [
         latency("latency of 10 keys by prefix, by name", "list"),
         latency("latency of 10 keys by prefix, in ring order", "ring-list"),
         lists,
+        plain("warm gets", "get", Caches::Warm, duration * 2),
         // A longer turn includes the flushes that its writes cause.
-        rate("transactions of two random keys", "txn", duration * 4),
+        plain("warm puts", "put", Caches::Warm, duration * 4),
+        rate("transactions of two random keys", full, "txn", duration * 4),
+        plain("gets after a restart", "get", Caches::Restarted, duration * 4),
+        plain("puts after a restart", "put", Caches::Restarted, duration * 4),
         // Under contention, a client needs longer to complete several operations.
-        rate("transfers among 10 accounts", "transfer", duration * 2),
-        rate("one hot counter", "counter", duration * 2),
-        in_folders("10 keys of a random folder", "list", duration),
-        in_folders("transactions within a random folder", "txn", duration * 4),
+        rate("transfers among 10 accounts", empty, "transfer", duration * 2),
+        rate("one hot counter", empty, "counter", duration * 2),
+        functions("functions that transfer among 1,000 accounts", empty, "transfer-function"),
+        rate("10 keys of a random folder", folders, "list", duration),
+        rate("a folder's range and a write, in one request", folders, "range-txn", duration * 2),
+        functions("a folder's range and a write, as a function", folders, "range-function"),
+        rate("transactions within a random folder", folders, "txn", duration * 4),
     ]
 }
 
 impl Comparison {
+    /// Fills the caches. etcd comes last, because its cache is the kernel's, which may reclaim idle pages.
+    fn warm(&self, options: &Options, systems: &Systems) -> Result<(), Error> {
+        // A compaction would replace the blocks that were read.
+        if !options.smoke {
+            until_quiet()?;
+        }
+        for side in self.sides.iter().rev() {
+            eprintln!("{}: warming the caches", side.name);
+            let gets = side.keys.div_ceil(KEYS_PER_WARMING_GET);
+            // No turn has this seed.
+            let own =
+                [format!("--keys={}", side.keys), format!("--ops={gets}"), format!("--seed={}", u32::MAX)];
+            let words = ["get", &own[0], &own[1], &own[2], "--duration=1h", "--warmup=0s"];
+            bench(&*systems[&side.system].0, &words)?;
+        }
+        Ok(())
+    }
+
     /// Returns the runs of each side.
-    fn run(&self, options: &Options, systems: &Systems) -> Result<Vec<Vec<Value>>, Error> {
-        let count = self.sides.len();
+    fn run(&self, options: &Options, systems: &mut Systems) -> Result<Vec<Vec<Value>>, Error> {
+        let (count, restarts) = (self.sides.len(), self.caches == Caches::Restarted);
+        let (rounds, warmup) = if restarts {
+            (options.rounds.div_ceil(ROUNDS_PER_RESTART), "0s")
+        } else {
+            (options.rounds, options.warmup.as_str())
+        };
         let mut runs = vec![Vec::new(); count];
-        for round in 0..options.rounds as usize {
+        for round in 0..rounds as usize {
             for index in (0..count).cycle().skip(round).take(count) {
                 let side = &self.sides[index];
+                let (system, _) = systems.get_mut(&side.system).ok_or("a system of the table is not up")?;
+                if !options.smoke {
+                    until_quiet()?;
+                }
+                if restarts {
+                    system.stop()?;
+                    let begun = Instant::now();
+                    system.heal()?;
+                    eprintln!("{}: healthy {:.1?} after its start", side.name, begun.elapsed());
+                }
                 // Another seed in each turn, or later turns would find their keys in the caches.
-                let run = self.turn(side, &*systems[&side.system].0, &options.warmup, round * count + index);
+                let run = self.turn(side, &**system, warmup, round * count + index);
                 runs[index].push(run.map_err(|error| format!("{}, {}: {error}", self.title, side.name))?);
             }
         }
@@ -195,7 +269,6 @@ impl Comparison {
 
     /// Runs one load. `quoring bench` fails if the balances or the counter are wrong afterwards.
     fn turn(&self, side: &Side, system: &dyn System, warmup: &str, seed: usize) -> Result<Value, Error> {
-        until_quiet()?;
         let words = [
             side.workload.to_owned(),
             format!("--keys={}", side.keys),
@@ -204,10 +277,15 @@ impl Comparison {
             format!("--warmup={warmup}"),
             format!("--seed={seed}"),
         ];
-        let words: Vec<_> = words.iter().map(String::as_str).chain(side.system.layout).collect();
+        let words: Vec<_> =
+            words.iter().map(String::as_str).chain(side.system.layout).chain(side.client).collect();
         let mut run = bench(system, &words)?["run"].take();
         let (ops, cells) = (run["total"]["ops"].as_u64().unwrap_or_default(), &run["cells"]);
-        if side.workload.ends_with("list") && *cells != ops * LISTED_KEYS {
+        if run["total"]["absent"] != 0 {
+            return Err("gets have not found keys that were loaded".into());
+        }
+        let lists = side.workload.ends_with("list") || side.workload.starts_with("range");
+        if lists && *cells != ops * LISTED_KEYS {
             return Err(format!("{ops} lists found {cells} keys, instead of {LISTED_KEYS} each").into());
         }
         // A client begins an operation whenever it completes one. The time in which the last ones finish

@@ -90,8 +90,8 @@ struct Options {
     #[arg(default_value_if("watches", "true", "300ms"), default_value_if("apart", "true", "400ms"))]
     warmup: String,
     /// Only loads whose names hold this; may be repeated. Those of --watches are puts, latency, fan-out,
-    /// idle, idle-minute, lock and leases. With --applications, folder selects the rows of that partitioner.
-    /// Those of --apart are named as 20ms-put-64 is
+    /// idle, idle-minute, lock and leases. With --applications, the words folder, function, warm and restart
+    /// each select a group of rows. Those of --apart are named as 20ms-put-64 is
     #[arg(long)]
     only: Vec<String>,
     /// For small differences: keep all systems up, let them take this many turns on each load in each round,
@@ -123,7 +123,8 @@ struct Options {
         conflicts_with = "outages"
     )]
     growth: Option<Vec<Part>>,
-    /// Instead of the loads: lists, transactions, transfers and a counter, on serve and etcd
+    /// Instead of the loads: lists, transactions, functions, a counter, and puts and gets among many keys,
+    /// on serve and etcd
     #[arg(long, group = "beside_etcd")]
     #[arg(conflicts_with_all = ["systems", "timing", "turns", "outages", "handshakes", "growth"])]
     applications: bool,

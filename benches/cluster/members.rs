@@ -16,8 +16,8 @@ use crate::{
     systems::{Running, System, pause, send},
 };
 
-/// Timeout for all members to be healthy.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for all members to be healthy. After a restart, etcd first reads all its keys.
+const START_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// What tells one such system from another.
 pub(crate) struct Kind {
@@ -133,6 +133,11 @@ impl System for Members {
 
     fn take_leader(&mut self, _time: u32, signal: Signal) -> Result<(), Error> {
         send(self.leader()?.pid, signal)
+    }
+
+    fn stop(&mut self) -> Result<(), Error> {
+        self.processes.iter().try_for_each(|process| send(process.id(), Signal::TERM))?;
+        Ok(self.processes.iter_mut().try_for_each(|process| process.wait().map(drop))?)
     }
 
     fn heal(&mut self) -> Result<(), Error> {

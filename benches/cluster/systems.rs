@@ -43,6 +43,9 @@ pub(crate) trait System {
     /// Restarts the stopped nodes, and returns when the system is healthy.
     fn heal(&mut self) -> Result<(), Error>;
 
+    /// Stops all nodes in an orderly way, and returns when they have ended.
+    fn stop(&mut self) -> Result<(), Error>;
+
     /// Fails if the system is no longer what its name says.
     fn check(&self) -> Result<(), Error> {
         Ok(())
@@ -290,6 +293,11 @@ impl System for Quoring {
     fn take_leader(&mut self, time: u32, signal: Signal) -> Result<(), Error> {
         let workers = self.nodes()?;
         send(workers[time as usize % workers.len()].pid, signal)
+    }
+
+    fn stop(&mut self) -> Result<(), Error> {
+        self.command(&["down"])?;
+        Ok(())
     }
 
     fn heal(&mut self) -> Result<(), Error> {

@@ -22,7 +22,7 @@ use crate::{
     Error, Options, bench, bench_at, duration,
     quiet::until_quiet,
     summary::machine,
-    systems::{System as _, binary, version},
+    systems::{FOLDERS, System as _, binary, version},
 };
 
 /// Prints the table of the selected rows.
@@ -36,16 +36,19 @@ pub(crate) fn measure(options: &Options, etcd: &Path, versions: &Value) -> Resul
     }
     let (keys, path) = (options.few_keys, options.json.clone().unwrap_or_else(|| "apart-bench.json".into()));
     let mut all = Vec::new();
-    for rows in rows.chunk_by(|one, next| one.network == next.network) {
-        let network = rows[0].network;
+    for rows in rows.chunk_by(|one, next| (one.network, one.in_folders) == (next.network, next.in_folders)) {
+        let (network, settings) = (rows[0].network, if rows[0].in_folders { FOLDERS } else { "" });
         eprintln!("round trips of {:?}, syncs {:?} longer: starting", network.round_trip, network.sync);
         let mut clusters = vec![("etcd", network.etcd(etcd, &options.dir)?)];
         let others = options.against.iter().map(|other| (other.as_str(), other.into()));
         for (name, program) in iter::once(("Quoring", binary())).chain(others) {
-            clusters.push((name, network.quoring(&program, &options.dir)?));
+            clusters.push((name, network.quoring(&program, &options.dir, settings)?));
         }
+        let count = format!("--keys={keys}");
+        let load: Vec<_> =
+            ["--load", "--connections=16", &count].into_iter().chain(rows[0].layout()).collect();
         for (_, cluster) in &clusters {
-            bench(&cluster.members, &["--load", "--connections=16", &format!("--keys={keys}")])?;
+            bench(&cluster.members, &load)?;
         }
         for row in rows {
             let measured = take_turns(options, row, &clusters)?;
@@ -78,7 +81,9 @@ fn take_turns(options: &Options, row: &Row, clusters: &[(&str, Cluster)]) -> Res
 
 /// Runs the load of a row once.
 fn turn(options: &Options, row: &Row, cluster: &Cluster, seed: usize) -> Result<Value, Error> {
-    until_quiet()?;
+    if !options.smoke {
+        until_quiet()?;
+    }
     let members = &cluster.members;
     let mut words = vec![
         row.workload.to_owned(),
@@ -99,7 +104,7 @@ fn turn(options: &Options, row: &Row, cluster: &Cluster, seed: usize) -> Result<
     } else {
         members.words()
     };
-    let words: Vec<_> = words.iter().map(String::as_str).collect();
+    let words: Vec<_> = words.iter().map(String::as_str).chain(row.layout()).collect();
     let mut run = bench_at(None, &servers, members.dir(), &words)?["run"].take();
     // A client begins an operation whenever it completes one. A run's own rate also counts the time in which
     // the last ones finish, which would make the system with the longer latency seem slower than it is.

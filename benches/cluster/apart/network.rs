@@ -60,13 +60,16 @@ impl Network {
         Ok(Cluster { members, _proxies: proxies, _dir: dir })
     }
 
-    /// Starts nodes of `quoring serve` in a new directory below `parent`.
-    pub(super) fn quoring(self, program: &Path, parent: &Path) -> Result<Cluster, Error> {
+    /// Starts nodes of `quoring serve` in a new directory below `parent`, with more lines of `[cluster]`.
+    pub(super) fn quoring(self, program: &Path, parent: &Path, settings: &str) -> Result<Cluster, Error> {
         let dir = TempDir::new_in(parent)?;
         let (ports, proxies) = self.ports()?;
         let config = dir.path().join("cluster.toml");
         let fixed = "replication = 3\nauto_shards = false\nsplit_size = \"0B\"";
-        fs::write(&config, format!("[cluster]\nname = \"bench\"\nshards = {MEMBERS}\n{fixed}\n"))?;
+        fs::write(
+            &config,
+            format!("[cluster]\nname = \"bench\"\nshards = {MEMBERS}\n{fixed}\n{settings}\n"),
+        )?;
         let addresses: Vec<_> = ports.iter().map(|ports| format!("127.0.0.1:{}", ports.advertised)).collect();
         // This is what `quoring up` gives each node.
         let threads = (std::thread::available_parallelism()?.get() / MEMBERS).max(1);

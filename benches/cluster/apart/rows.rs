@@ -22,6 +22,8 @@ pub(super) struct Row {
     pub(super) workload: &'static str,
     pub(super) connections: u32,
     pub(super) clients: Clients,
+    /// Whether the keys lie in folders of ten, and Quoring has the partitioner `folders`.
+    pub(super) in_folders: bool,
 }
 
 const LOOPBACK: Network = Network { round_trip: Duration::ZERO, sync: Duration::ZERO };
@@ -30,12 +32,22 @@ const FAR: Network = Network { round_trip: Duration::from_millis(20), ..LOOPBACK
 const SLOW_SYNCS: Network = Network { sync: Duration::from_millis(2), ..LOOPBACK };
 
 const fn row(name: &'static str, network: Network, workload: &'static str, connections: u32) -> Row {
-    Row { name, network, workload, connections, clients: Clients::Spread }
+    Row { name, network, workload, connections, clients: Clients::Spread, in_folders: false }
 }
 
-/// All rows, in the order in which they run. Neighbours with the same network share their clusters. Gets come
-/// first there: after writes, a system that wrote more has more to read.
-pub(super) const ROWS: [Row; 14] = [
+impl Row {
+    /// Returns the flag that names the keys. The flat names need none, which older builds would refuse.
+    pub(super) fn layout(&self) -> Option<&'static str> {
+        self.in_folders.then_some("--layout=folders")
+    }
+}
+
+const FAR_TXN: Row = row("20ms-txn-64", FAR, "txn", 64);
+const FOLDER_TXN: Row = Row { name: "20ms-folder-txn-64", in_folders: true, ..FAR_TXN };
+
+/// All rows, in the order in which they run. Neighbours with the same network and keys share their clusters.
+/// Gets come first there: after writes, a system that wrote more has more to read.
+pub(super) const ROWS: [Row; 19] = [
     row("loopback-put-16", LOOPBACK, "put", 16),
     row("loopback-put-64", LOOPBACK, "put", 64),
     row("loopback-put-256", LOOPBACK, "put", 256),
@@ -48,7 +60,12 @@ pub(super) const ROWS: [Row; 14] = [
     row("20ms-put-256", FAR, "put", 256),
     Row { clients: Clients::QuoringAtLeaders, ..row("20ms-leaders-put-64", FAR, "put", 64) },
     Row { clients: Clients::BothAtLeaders, ..row("20ms-both-leaders-put-64", FAR, "put", 64) },
-    row("20ms-txn-64", FAR, "txn", 64),
+    FAR_TXN,
+    Row { name: "20ms-leaders-txn-64", clients: Clients::QuoringAtLeaders, ..FAR_TXN },
+    Row { name: "20ms-both-leaders-txn-64", clients: Clients::BothAtLeaders, ..FAR_TXN },
+    FOLDER_TXN,
+    Row { name: "20ms-leaders-folder-txn-64", clients: Clients::QuoringAtLeaders, ..FOLDER_TXN },
+    Row { name: "20ms-both-leaders-folder-txn-64", clients: Clients::BothAtLeaders, ..FOLDER_TXN },
     row("slow-sync-put-64", SLOW_SYNCS, "put", 64),
 ];
 
@@ -56,4 +73,5 @@ pub(super) const ROWS: [Row; 14] = [
 pub(super) const LEGEND: &str = "\
 A name gives the round trip between members, the load and the connections. With leaders, Quoring's clients go
 straight to the leaders; with both-leaders, etcd's do so too. With slow-sync, each sync takes 2 ms longer.
-A txn writes two random keys, and gets are linearizable.";
+A txn writes two random keys, and a folder-txn two of one folder, under that partitioner. Quoring gets them
+with a random idempotency key. Gets are linearizable.";

@@ -99,7 +99,7 @@ pub(in crate::cli) struct Bench {
     /// Send 'Prefer: timing' with each request to Quoring, to measure what that costs
     #[arg(long)]
     prefer_timing: bool,
-    /// The client that sends single gets and puts to Quoring
+    /// The client that sends single gets and puts, the txn workload and functions to Quoring
     #[arg(long, value_enum, default_value = "plain", conflicts_with = "prefer_timing")]
     client: ClientKind,
     /// Number of connections in total
@@ -226,7 +226,7 @@ impl Bench {
                     "transfer and counter work only with Quoring and etcd".to_owned(),
                 ));
             }
-            if workload.mix.scan > 0 || workload.mix.list > 0 || workload.mix.ring_list > 0 {
+            if workload.mix.reads_ranges() {
                 return Err(Failure::Usage(format!(
                     "{target} cannot read a range of keys: leave out scans and lists"
                 )));
@@ -380,6 +380,8 @@ mod tests {
             ("put --keys 0", "--keys must be 1 to"),
             ("txn --keys 1", "--keys must be 2 to"),
             ("counter --target zookeeper", "work only with Quoring and etcd"),
+            ("transfer-function --target consul", "work only with Quoring and etcd"),
+            ("range-function --target consul", "Consul cannot read a range of keys"),
             ("list --target zookeeper", "ZooKeeper cannot read a range of keys"),
             ("put --value-bytes 33554433", "--value-bytes must be 0 to 33554432"),
             ("batch --batch-ops 10001", "--batch-ops must be 1 to 10000"),

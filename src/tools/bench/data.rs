@@ -56,6 +56,13 @@ impl Layout {
         to.pop();
     }
 
+    /// Returns that prefix.
+    pub(super) fn prefix(self, key: u64) -> String {
+        let mut name = self.key_name(key);
+        name.pop();
+        name
+    }
+
     /// Returns the name of a key.
     pub(super) fn key_name(self, key: u64) -> String {
         // Has room for the longest name, so that no layout pays for a second allocation.

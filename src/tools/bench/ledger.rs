@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use quoring_api::error::Outcome;
 
 use super::{
+    data::FIRST_ACCOUNT,
     driver::Driver,
     stats::{Failure, Success},
     workload::Mix,
@@ -13,6 +14,9 @@ use super::{
 
 /// The balance with which the accounts of transfers begin. No run is long enough to empty one.
 const OPENING_BALANCE: i64 = 1_000_000_000;
+
+/// The accounts that one request reads. etcd allows 128 operations in a transaction.
+const ACCOUNTS_PER_READ: usize = 100;
 
 /// The expected balances.
 #[derive(Debug)]
@@ -27,7 +31,7 @@ pub(super) struct Ledger {
 impl Ledger {
     /// Creates the ledger of a mix, which is empty if the mix changes no accounts.
     pub(super) fn new(mix: &Mix) -> Self {
-        let keeps_total = mix.transfer > 0;
+        let keeps_total = mix.transfer > 0 || mix.transfer_function > 0;
         let opening = || AtomicI64::new(if keeps_total { OPENING_BALANCE } else { 0 });
         let balances = std::iter::repeat_with(opening).take(mix.accounts().unwrap_or(0)).collect();
         Self { balances, unknown: AtomicU64::new(0), keeps_total }
@@ -43,10 +47,9 @@ impl Ledger {
 
     /// Writes the opening balances.
     pub(super) async fn open(&self, driver: &mut Driver) -> Result<(), String> {
-        for (account, balance) in (0..).zip(self.expected()) {
-            let written = driver.set_balance(account, balance).await;
-            written.map_err(|failure| format!("cannot open account {account}: {failure}"))?;
-        }
+        let balances: Vec<_> = self.expected().map(|balance| balance.to_string()).collect();
+        let written = driver.batch((FIRST_ACCOUNT..).zip(balances.iter().map(String::as_str))).await;
+        written.map_err(|failure| format!("cannot open the accounts: {failure}"))?;
         Ok(())
     }
 
@@ -66,8 +69,13 @@ impl Ledger {
 
     /// Reads the balances and returns their total, or says what is wrong with them.
     pub(super) async fn audit(&self, driver: &mut Driver) -> Result<i64, String> {
-        let found = driver.balances(self.balances.len() as u64).await;
-        self.compare(&found.map_err(|failure| format!("cannot read the balances: {failure}"))?)
+        let keys: Vec<_> = (FIRST_ACCOUNT..).take(self.balances.len()).collect();
+        let mut found = Vec::new();
+        for keys in keys.chunks(ACCOUNTS_PER_READ) {
+            let read = driver.balances(keys).await;
+            found.extend(read.map_err(|failure| format!("cannot read the balances: {failure}"))?);
+        }
+        self.compare(&found)
     }
 
     fn compare(&self, found: &[i64]) -> Result<i64, String> {

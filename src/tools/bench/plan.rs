@@ -25,7 +25,7 @@ pub(crate) enum Target {
     Consul,
 }
 
-/// The code that sends single gets and puts to Quoring.
+/// The code that sends single gets and puts, transactions of two puts, and functions to Quoring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ClientKind {
     /// The load's own, which costs the least

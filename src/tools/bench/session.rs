@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use quoring_api::{command::MAX_BATCH_BYTES, error::Outcome};
 
 use super::{
-    data::Values,
-    driver::Driver,
+    data::{FIRST_ACCOUNT, Values},
+    driver::{Driver, Function},
     ledger::Ledger,
     pacer::{Pacer, Window},
     stats::{Failure, Stats, Success, Traffic},
@@ -245,6 +245,15 @@ impl<'c> Session<'c> {
             }
             Op::Transfer { from, to } => self.add(&[(from, -1), (to, 1)]).await,
             Op::Increment => self.add(&[(0, 1)]).await,
+            Op::TransferFunction { from, to } => {
+                let changes = [(from, -1), (to, 1)];
+                let transfer = Function::Transfer(changes.map(|(account, by)| (FIRST_ACCOUNT + account, by)));
+                let result = self.driver.run(transfer).await;
+                run_state.ledger.note(&changes, &result);
+                result
+            }
+            Op::RangeTxn(key) => self.driver.list_and_put(key, value).await,
+            Op::RangeFunction(key) => self.driver.run(Function::ListAndPut(key, value)).await,
         }
     }
 

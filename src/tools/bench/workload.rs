@@ -20,6 +20,8 @@ const MAX_SCAN_ROWS: u32 = 100;
 
 /// Number of accounts between which transfers are made.
 const ACCOUNTS: usize = 10;
+/// The same for transfers by functions.
+const FUNCTION_ACCOUNTS: usize = 1_000;
 
 /// The kind of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -36,10 +38,13 @@ pub(crate) enum Kind {
     Txn,
     Transfer,
     Increment,
+    TransferFunction,
+    RangeTxn,
+    RangeFunction,
 }
 
 impl Kind {
-    pub(super) const ALL: [Kind; 11] = [
+    pub(super) const ALL: [Kind; 14] = [
         Kind::Read,
         Kind::Update,
         Kind::Insert,
@@ -51,6 +56,9 @@ impl Kind {
         Kind::Txn,
         Kind::Transfer,
         Kind::Increment,
+        Kind::TransferFunction,
+        Kind::RangeTxn,
+        Kind::RangeFunction,
     ];
 
     pub(crate) fn as_str(self) -> &'static str {
@@ -66,6 +74,9 @@ impl Kind {
             Kind::Txn => "txn",
             Kind::Transfer => "transfer",
             Kind::Increment => "increment",
+            Kind::TransferFunction => "transfer-function",
+            Kind::RangeTxn => "range-txn",
+            Kind::RangeFunction => "range-function",
         }
     }
 }
@@ -113,6 +124,12 @@ pub(crate) enum Preset {
     Transfer,
     /// Increments of one counter, which is checked afterwards; etcd reads and compares
     Counter,
+    /// Functions that read two of 1,000 accounts and commit a transfer, and run again after a conflict
+    TransferFunction,
+    /// Transactions that read the 10 keys that share a prefix and write one of them, in one request, uniform
+    RangeTxn,
+    /// The same as functions, whose write commits only if the range is unchanged
+    RangeFunction,
 }
 
 /// The weight of each kind of operation, relative to the sum.
@@ -129,6 +146,9 @@ pub(crate) struct Mix {
     pub(crate) txn: u32,
     pub(crate) transfer: u32,
     pub(crate) increment: u32,
+    pub(crate) transfer_function: u32,
+    pub(crate) range_txn: u32,
+    pub(crate) range_function: u32,
 }
 
 impl Mix {
@@ -145,12 +165,23 @@ impl Mix {
             Kind::Txn => self.txn,
             Kind::Transfer => self.transfer,
             Kind::Increment => self.increment,
+            Kind::TransferFunction => self.transfer_function,
+            Kind::RangeTxn => self.range_txn,
+            Kind::RangeFunction => self.range_function,
         }
     }
 
     /// Returns the number of accounts that the operations change, if they change any. A counter is one.
     pub(crate) fn accounts(&self) -> Option<usize> {
-        if self.transfer > 0 { Some(ACCOUNTS) } else { (self.increment > 0).then_some(1) }
+        [(self.transfer_function, FUNCTION_ACCOUNTS), (self.transfer, ACCOUNTS), (self.increment, 1)]
+            .into_iter()
+            .find_map(|(weight, accounts)| (weight > 0).then_some(accounts))
+    }
+
+    pub(crate) fn reads_ranges(&self) -> bool {
+        [self.scan, self.list, self.ring_list, self.range_txn, self.range_function]
+            .iter()
+            .any(|weight| *weight > 0)
     }
 
     pub(crate) fn total(&self) -> u64 {
@@ -184,6 +215,9 @@ impl From<Preset> for Workload {
             Preset::Txn => (Mix { txn: 100, ..none }, Uniform),
             Preset::Transfer => (Mix { transfer: 100, ..none }, Uniform),
             Preset::Counter => (Mix { increment: 100, ..none }, Uniform),
+            Preset::TransferFunction => (Mix { transfer_function: 100, ..none }, Uniform),
+            Preset::RangeTxn => (Mix { range_txn: 100, ..none }, Uniform),
+            Preset::RangeFunction => (Mix { range_function: 100, ..none }, Uniform),
         };
         Workload { mix, distribution }
     }
@@ -235,6 +269,13 @@ pub(super) enum Op {
     },
     /// Adds 1 to the first account.
     Increment,
+    TransferFunction {
+        from: u64,
+        to: u64,
+    },
+    /// Reads the keys that share a prefix with this one, and writes this one.
+    RangeTxn(u64),
+    RangeFunction(u64),
 }
 
 impl Op {
@@ -251,6 +292,9 @@ impl Op {
             Op::Txn(..) => Kind::Txn,
             Op::Transfer { .. } => Kind::Transfer,
             Op::Increment => Kind::Increment,
+            Op::TransferFunction { .. } => Kind::TransferFunction,
+            Op::RangeTxn(_) => Kind::RangeTxn,
+            Op::RangeFunction(_) => Kind::RangeFunction,
         }
     }
 }
@@ -306,12 +350,22 @@ impl Generator {
                 Op::Txn(one, if other == one { (one + 1) % existing_keys } else { other })
             }
             Kind::Transfer => {
-                let accounts = ACCOUNTS as u64;
-                let from = self.rng.random_range(0..accounts);
-                Op::Transfer { from, to: (from + self.rng.random_range(1..accounts)) % accounts }
+                let (from, to) = self.two_accounts(ACCOUNTS as u64);
+                Op::Transfer { from, to }
             }
             Kind::Increment => Op::Increment,
+            Kind::TransferFunction => {
+                let (from, to) = self.two_accounts(FUNCTION_ACCOUNTS as u64);
+                Op::TransferFunction { from, to }
+            }
+            Kind::RangeTxn => Op::RangeTxn(self.key(existing_keys)),
+            Kind::RangeFunction => Op::RangeFunction(self.key(existing_keys)),
         }
+    }
+
+    fn two_accounts(&mut self, accounts: u64) -> (u64, u64) {
+        let one = self.rng.random_range(0..accounts);
+        (one, (one + self.rng.random_range(1..accounts)) % accounts)
     }
 
     /// Returns a transaction of two different keys of one folder. At least two keys must exist.
@@ -363,8 +417,14 @@ mod tests {
             Op::Read(key) | Op::Update(key) | Op::ReadModifyWrite(key) | Op::Scan { from: key, .. } => {
                 Some(*key)
             }
-            Op::List(key) | Op::RingList(key) | Op::Txn(key, _) => Some(*key),
-            Op::Insert | Op::Batch | Op::Transfer { .. } | Op::Increment => None,
+            Op::List(key)
+            | Op::RingList(key)
+            | Op::Txn(key, _)
+            | Op::RangeTxn(key)
+            | Op::RangeFunction(key) => Some(*key),
+            Op::Insert | Op::Batch | Op::Transfer { .. } | Op::TransferFunction { .. } | Op::Increment => {
+                None
+            }
         }
     }
 

@@ -23,8 +23,10 @@ use super::{
     etcd_messages::{
         FRAME_BYTES, KEY, PUT_VALUE, RANGE_END, RANGE_KEYS_ONLY, RANGE_LIMIT, RANGE_RESPONSE_KVS,
         TXN_FAILURE, TXN_RESPONSE_RESPONSES, TXN_RESPONSE_SUCCEEDED, TXN_SUCCESS, begin, count_fields, field,
-        finish, push_bytes, push_comparison, push_get_op, push_put_op, push_varint, values_read,
+        finish, keys_listed, push_bytes, push_comparison, push_get_op, push_put_op, push_range_comparison,
+        push_range_op, push_varint, revision, values_read,
     },
+    function::Function,
 };
 use crate::{
     runtime::tasks::spawn,
@@ -202,15 +204,50 @@ impl Etcd {
 
     /// Lists the keys that share a prefix with `key`, without their values.
     pub(super) async fn list(&mut self, key: u64) -> Result<Success, Failure> {
-        self.name.clear();
-        self.layout.push_prefix(&mut self.name, key);
-        begin(&mut self.message);
-        push_bytes(&mut self.message, KEY, &self.name);
-        // Only digits follow the prefix.
-        self.name.push(b'9' + 1);
-        push_bytes(&mut self.message, RANGE_END, &self.name);
+        self.begin_list(key);
         self.message.put_slice(&[RANGE_KEYS_ONLY, 1]);
         Ok(Success { absent: false, cells: self.range().await? })
+    }
+
+    /// Begins a `RangeRequest` for the keys that share a prefix with `key`.
+    fn begin_list(&mut self, key: u64) {
+        let (from, to) = bounds(&mut self.name, self.layout, key);
+        begin(&mut self.message);
+        push_bytes(&mut self.message, KEY, from);
+        push_bytes(&mut self.message, RANGE_END, to);
+    }
+
+    /// Reads the keys that share a prefix with `key` and writes that key, in one call.
+    pub(super) async fn list_and_put(&mut self, key: u64, value: &str) -> Result<Success, Failure> {
+        let (from, to) = bounds(&mut self.name, self.layout, key);
+        begin(&mut self.message);
+        push_range_op(&mut self.message, from, to);
+        self.name(key);
+        push_put_op(&mut self.message, &self.name, value.as_bytes());
+        self.txn(2).await?;
+        Ok(Success { absent: false, cells: self.reply.get(FRAME_BYTES..).and_then(keys_listed).unwrap_or(0) })
+    }
+
+    /// Runs a function once; `None` after a conflict.
+    pub(super) async fn attempt(&mut self, function: Function<'_>) -> Result<Option<Success>, Failure> {
+        let mut cells = 0;
+        match function {
+            Function::Transfer(changes) => {
+                self.read_all(changes.iter().map(|(key, _)| *key)).await?;
+                self.begin_sums(&changes)?;
+            }
+            Function::ListAndPut(key, value) => {
+                self.begin_list(key);
+                cells = self.range().await?;
+                let read_at = self.reply.get(FRAME_BYTES..).and_then(revision).unwrap_or(0);
+                let (from, to) = bounds(&mut self.name, self.layout, key);
+                begin(&mut self.message);
+                push_range_comparison(&mut self.message, from, to, read_at);
+                self.name(key);
+                push_put_op(&mut self.message, &self.name, value.as_bytes());
+            }
+        }
+        Ok(self.commit().await?.then_some(Success { absent: false, cells }))
     }
 
     /// Writes two values in one transaction, whatever their size.
@@ -228,20 +265,34 @@ impl Etcd {
     pub(super) async fn add(&mut self, changes: &[(u64, i64)]) -> Result<Success, Failure> {
         self.read_all(changes.iter().map(|(key, _)| *key)).await?;
         loop {
-            let read = self.numbers_read(changes.len())?;
-            begin(&mut self.message);
-            for ((key, by), (number, revision)) in changes.iter().zip(read) {
+            self.begin_sums(changes)?;
+            for (key, _) in changes {
                 self.name(*key);
-                push_comparison(&mut self.message, &self.name, revision);
-                push_put_op(&mut self.message, &self.name, number.saturating_add(*by).to_string().as_bytes());
                 push_get_op(&mut self.message, TXN_FAILURE, &self.name);
             }
-            self.call(|channel| &channel.txn, Outcome::Unknown).await?;
-            let message = self.reply.get(FRAME_BYTES..).unwrap_or_default();
-            if field(message, TXN_RESPONSE_SUCCEEDED).is_some_and(|flag| flag == [1]) {
+            if self.commit().await? {
                 return Ok(Success::default());
             }
         }
+    }
+
+    /// Begins a transaction that adds amounts to the numbers just read, unless their keys have changed.
+    fn begin_sums(&mut self, changes: &[(u64, i64)]) -> Result<(), Failure> {
+        let read = self.numbers_read(changes.len())?;
+        begin(&mut self.message);
+        for ((key, by), (number, revision)) in changes.iter().zip(read) {
+            self.name(*key);
+            push_comparison(&mut self.message, &self.name, revision);
+            push_put_op(&mut self.message, &self.name, number.saturating_add(*by).to_string().as_bytes());
+        }
+        Ok(())
+    }
+
+    /// Sends a transaction, and returns whether its comparisons held.
+    async fn commit(&mut self) -> Result<bool, Failure> {
+        self.call(|channel| &channel.txn, Outcome::Unknown).await?;
+        let message = self.reply.get(FRAME_BYTES..).unwrap_or_default();
+        Ok(field(message, TXN_RESPONSE_SUCCEEDED).is_some_and(|flag| flag == [1]))
     }
 
     /// Reads numbers in one transaction.
@@ -270,7 +321,7 @@ impl Etcd {
         if numbers.len() == count { Ok(numbers) } else { Err(Failure::no_balance()) }
     }
 
-    /// Sends a transaction of `ops` writes.
+    /// Sends a transaction of `ops` operations.
     async fn txn(&mut self, ops: u64) -> Result<u64, Failure> {
         self.call(|channel| &channel.txn, Outcome::Unknown).await?;
         let message = self.reply.get(FRAME_BYTES..).unwrap_or_default();
@@ -342,6 +393,15 @@ impl Etcd {
         let outcome = if is_rejection(status) { Outcome::None } else { outcome_without_response };
         Err(Failure { cause: Cause::Grpc(status), outcome, detail: message })
     }
+}
+
+/// Returns the bounds of the keys that share a prefix with `key`.
+fn bounds(buffer: &mut Vec<u8>, layout: Layout, key: u64) -> (&[u8], &[u8]) {
+    buffer.clear();
+    layout.push_prefix(buffer, key);
+    // Only digits follow the prefix.
+    buffer.push(b'9' + 1);
+    (&buffer[..buffer.len() - 1], buffer)
 }
 
 /// The reason why a call has no status.

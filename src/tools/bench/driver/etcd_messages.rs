@@ -19,15 +19,21 @@ pub(super) const TXN_SUCCESS: u8 = 2 << 3 | 2;
 pub(super) const TXN_FAILURE: u8 = 3 << 3 | 2;
 pub(super) const TXN_RESPONSE_SUCCEEDED: u64 = 2 << 3;
 pub(super) const TXN_RESPONSE_RESPONSES: u64 = 3 << 3 | 2;
+const RESPONSE_HEADER: u64 = 1 << 3 | 2;
+const HEADER_REVISION: u64 = 3 << 3;
+const COMPARE_RESULT: u8 = 1 << 3;
 const COMPARE_TARGET: u8 = 2 << 3;
 const COMPARE_KEY: u8 = 3 << 3 | 2;
 const COMPARE_MOD_REVISION: u8 = 6 << 3;
+const COMPARE_RANGE_END: u64 = 64 << 3 | 2;
 const REQUEST_OP_RANGE: u8 = 1 << 3 | 2;
 const REQUEST_OP_PUT: u8 = 2 << 3 | 2;
 const RESPONSE_OP_RANGE: u64 = 1 << 3 | 2;
 
 /// The target of a comparison that is the revision of a key's last change.
 const TARGET_MOD: u8 = 2;
+/// The result of a comparison whose target must be below the given value.
+const RESULT_LESS: u8 = 2;
 
 pub(super) fn begin(message: &mut BytesMut) {
     message.clear();
@@ -72,6 +78,31 @@ pub(super) fn push_comparison(message: &mut BytesMut, key: &[u8], revision: u64)
     push_bytes(message, TXN_COMPARE, &comparison);
 }
 
+/// Appends the read of a range to a `TxnRequest`, in the branch for success.
+pub(super) fn push_range_op(message: &mut BytesMut, from: &[u8], to: &[u8]) {
+    let range_bytes = field_bytes(from.len()) + field_bytes(to.len());
+    message.put_u8(TXN_SUCCESS);
+    push_varint(message, field_bytes(range_bytes) as u64);
+    message.put_u8(REQUEST_OP_RANGE);
+    push_varint(message, range_bytes as u64);
+    push_bytes(message, KEY, from);
+    push_bytes(message, RANGE_END, to);
+}
+
+/// Appends to a `TxnRequest` the condition that no key of a range was written after a revision. Unlike
+/// Quoring's digest, it does not notice a delete.
+pub(super) fn push_range_comparison(message: &mut BytesMut, from: &[u8], to: &[u8], revision: u64) {
+    let mut comparison = BytesMut::new();
+    comparison.put_slice(&[COMPARE_RESULT, RESULT_LESS, COMPARE_TARGET, TARGET_MOD]);
+    push_bytes(&mut comparison, COMPARE_KEY, from);
+    comparison.put_u8(COMPARE_MOD_REVISION);
+    push_varint(&mut comparison, revision.saturating_add(1));
+    push_varint(&mut comparison, COMPARE_RANGE_END);
+    push_varint(&mut comparison, to.len() as u64);
+    comparison.put_slice(to);
+    push_bytes(message, TXN_COMPARE, &comparison);
+}
+
 /// Returns the encoded size of a field of `bytes` bytes.
 fn field_bytes(bytes: usize) -> usize {
     let varint_bytes = (usize::BITS - bytes.max(1).leading_zeros()).div_ceil(7) as usize;
@@ -112,6 +143,16 @@ pub(super) fn values_read(mut message: &[u8]) -> Option<Vec<(&[u8], u64)>> {
         }
     }
     Some(values)
+}
+
+/// Returns the revision of the store at which a response was made.
+pub(super) fn revision(message: &[u8]) -> Option<u64> {
+    take_varint(&mut field(field(message, RESPONSE_HEADER)?, HEADER_REVISION)?)
+}
+
+/// Returns the number of keys that the first operation of a `TxnResponse` has found.
+pub(super) fn keys_listed(message: &[u8]) -> Option<u64> {
+    count_fields(field(field(message, TXN_RESPONSE_RESPONSES)?, RESPONSE_OP_RANGE)?, RANGE_RESPONSE_KVS)
 }
 
 /// Returns the content of the first field with a tag. Protobuf omits a field that is zero or false.
@@ -189,6 +230,20 @@ mod tests {
         assert_eq!(field(&response, TXN_RESPONSE_SUCCEEDED), None);
         // responses { response_range {} }
         assert_eq!(values_read(&[0x1A, 2, 0x0A, 0]), None);
+    }
+
+    #[test]
+    fn a_range_is_compared_and_read_in_a_transaction() {
+        let mut message = BytesMut::new();
+        push_range_comparison(&mut message, b"a", b"b", 6);
+        push_range_op(&mut message, b"a", b"b");
+        // compare { result: LESS target: MOD key: "a" mod_revision: 7 range_end: "b" }
+        assert_eq!(message[..15], [0x0A, 13, 0x08, 2, 0x10, 2, 0x1A, 1, b'a', 0x30, 7, 0x82, 0x04, 1, b'b']);
+        // success { request_range { key: "a" range_end: "b" } }
+        assert_eq!(message[15..], [0x12, 8, 0x0A, 6, 0x0A, 1, b'a', 0x12, 1, b'b']);
+        // header { revision: 9 } responses { response_range { kvs {} kvs {} } }
+        let response = [0x0A, 2, 0x18, 9, 0x1A, 6, 0x0A, 4, 0x12, 0, 0x12, 0];
+        assert_eq!((revision(&response), keys_listed(&response)), (Some(9), Some(2)));
     }
 
     #[test]

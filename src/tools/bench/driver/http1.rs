@@ -24,7 +24,7 @@ use super::{
     stream::Stream,
 };
 use crate::tools::bench::{
-    data::{Layout, MAX_RESPONSE_BYTES, parse_balance},
+    data::{Layout, MAX_RESPONSE_BYTES},
     stats::{Cause, Failure, Success, Traffic},
 };
 
@@ -42,7 +42,7 @@ pub(super) struct Http {
     pub(super) prefers_timing: bool,
     pub(super) layout: Layout,
     request: Vec<u8>,
-    /// The body of a batch or a transaction, built before its length is known.
+    /// The body of a batch, built before its length is known.
     payload: Vec<u8>,
     response: Vec<u8>,
     pub(super) traffic: Traffic,
@@ -271,54 +271,21 @@ impl Http {
         Ok(Success { absent: false, cells: page.keys.len() as u64 })
     }
 
-    /// Writes two values in one transaction. Values are text that JSON need not escape.
-    pub(super) async fn put_both(&mut self, cells: [(u64, &str); 2]) -> Result<Success, Failure> {
-        self.txn(cells.into_iter().map(|(key, value)| (key, format!(r#""op":"put","value":"{value}""#))));
-        self.body_of_success(Effect::Writes).await?;
-        Ok(Success { absent: false, cells: 2 })
-    }
-
-    /// Adds amounts to keys, unless a number would become negative. Only several keys need a transaction.
-    pub(super) async fn add(&mut self, changes: &[(u64, i64)]) -> Result<Success, Failure> {
-        if let [(key, by)] = changes {
-            let operand = by.to_string();
-            self.begin(b"PATCH /kv/");
-            self.layout.push_key(&mut self.request, *key);
-            self.request.extend_from_slice(b"?op=add&min=0");
-            self.end_with(operand.len());
-            self.request.extend_from_slice(operand.as_bytes());
-        } else {
-            self.txn(changes.iter().map(|(key, by)| (*key, format!(r#""op":"add","by":{by},"min":0"#))));
+    /// Builds the request of a transaction with the headers of Quoring's clients, which give a random
+    /// idempotency key to one that writes.
+    pub(super) fn set_txn(&mut self, body: &str, effect: Effect) {
+        let mut head = format!(
+            "POST /txn HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\nprefer: handling=strict",
+            body.len()
+        );
+        if effect == Effect::Writes {
+            // Writing to a String does not fail.
+            let _ = write!(head, ", random-key\r\nidempotency-key: {}", rand::random::<u128>());
         }
-        self.body_of_success(Effect::Writes).await?;
-        Ok(Success::default())
-    }
-
-    /// Reads numbers in one transaction.
-    pub(super) async fn balances(&mut self, keys: &[u64]) -> Result<Vec<i64>, Failure> {
-        self.txn(keys.iter().map(|key| (*key, r#""op":"get""#.to_owned())));
-        let body = self.body_of_success(Effect::Reads).await?;
-        let body: serde_json::Value =
-            serde_json::from_slice(body).map_err(|error| broken(&error, Effect::Reads))?;
-        let balance = |index: usize| parse_balance(body["results"][index]["value"].as_str()?.as_bytes());
-        (0..keys.len()).map(balance).collect::<Option<_>>().ok_or_else(Failure::no_balance)
-    }
-
-    /// Builds the request of a transaction. Each operation is a key, and its other members as JSON.
-    fn txn(&mut self, ops: impl Iterator<Item = (u64, String)>) {
-        self.payload.clear();
-        self.payload.extend_from_slice(br#"{"then":["#);
-        for (index, (key, members)) in ops.enumerate() {
-            for part in [if index == 0 { "{" } else { ",{" }, members.as_str(), r#","key":""#] {
-                self.payload.extend_from_slice(part.as_bytes());
-            }
-            self.layout.push_key(&mut self.payload, key);
-            self.payload.extend_from_slice(br#""}"#);
-        }
-        self.payload.extend_from_slice(b"]}");
-        self.begin(b"POST /txn");
-        self.end_with(self.payload.len());
-        self.request.extend_from_slice(&self.payload);
+        head.push_str("\r\n");
+        self.begin(head.as_bytes());
+        self.end_head();
+        self.request.extend_from_slice(body.as_bytes());
     }
 
     /// Builds a request from its method and target, and its body.
@@ -478,7 +445,7 @@ impl Http {
     }
 }
 
-fn broken(error: &dyn std::error::Error, effect: Effect) -> Failure {
+pub(super) fn broken(error: &dyn std::error::Error, effect: Effect) -> Failure {
     Failure { cause: Cause::Broken, outcome: effect.outcome_without_response(), detail: error.to_string() }
 }
 
@@ -494,7 +461,10 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::tools::bench::data::key_name;
+    use crate::tools::bench::{
+        data::key_name,
+        driver::function::{Function, until_committed},
+    };
 
     #[test]
     fn heads_are_read_as_they_come() {
@@ -600,6 +570,25 @@ mod tests {
         let asked = served.await.unwrap();
         for part in ["PUT /kv/k00000000001/7 ", "?prefix=k00000000001/&", r#""key":"k00000000001/8""#] {
             assert!(asked.contains(part), "{part}: {asked}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_function_reads_again_after_a_conflict_and_each_commit_has_its_own_key() {
+        let (mut http, served) = serve(vec![
+            response("200 OK", r#"{"results":[{"value":"5","version":1},{"value":"5","version":2}]}"#),
+            response("412 Precondition Failed", "{}"),
+            response("200 OK", r#"{"results":[{"value":"9","version":3},{"value":"5","version":2}]}"#),
+            response("200 OK", "{}"),
+        ])
+        .await;
+        until_committed(async || http.attempt(Function::Transfer([(0, -1), (1, 1)])).await).await.unwrap();
+        let asked = served.await.unwrap();
+        let keys: Vec<_> = asked.lines().filter(|line| line.starts_with("idempotency-key: ")).collect();
+        assert!(keys.len() == 2 && keys[0] != keys[1], "{asked}");
+        let commit = asked.rsplit("POST /txn").next().unwrap();
+        for part in ["random-key", r#""if":[{"version":3,"#, r#""value":"8","ttl":"keep","lease":"keep""#] {
+            assert!(commit.contains(part), "{part}: {commit}");
         }
     }
 

@@ -4,7 +4,9 @@ mod connection;
 mod consul;
 mod etcd;
 mod etcd_messages;
+mod function;
 mod http1;
+mod http1_txn;
 mod rust_client;
 mod stream;
 mod zookeeper;
@@ -18,12 +20,12 @@ use quoring_core::auth::Secret;
 use rustls::ClientConfig;
 use tokio::time::timeout;
 
-pub(super) use self::rust_client::RustClients;
 use self::{consul::Consul, etcd::Etcd, http1::Http, zookeeper::ZooKeeper};
 pub(crate) use self::{
     consul::{MAX_CONSUL_BYTES, MAX_CONSUL_TXN_OPS},
     zookeeper::MAX_ZNODE_BYTES,
 };
+pub(super) use self::{function::Function, rust_client::RustClients};
 use super::{
     data::{FIRST_ACCOUNT, Layout},
     stats::{Cause, Failure, Success, Traffic},
@@ -35,7 +37,7 @@ pub(super) struct Driver {
     protocol: Protocol,
     timeout: Duration,
     layout: Layout,
-    /// Takes the single gets and puts from the protocol.
+    /// Takes single gets and puts, transactions of two puts, and functions from the protocol.
     pub(super) rust_client: Option<Client>,
 }
 
@@ -179,6 +181,9 @@ impl Driver {
 
     /// Writes two different keys in one transaction.
     pub(super) async fn put_both(&mut self, cells: [(u64, &str); 2]) -> Result<Success, Failure> {
+        if let Some(client) = &self.rust_client {
+            return Box::pin(rust_client::put_both(client, self.layout, cells)).await;
+        }
         let txn = async {
             match &mut self.protocol {
                 Protocol::Quoring(http) => http.put_both(cells).await,
@@ -188,6 +193,34 @@ impl Driver {
             }
         };
         timeout(self.timeout, txn).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::Unknown)))
+    }
+
+    /// Reads the keys that share a prefix with `key`, with their values, and writes that key, in one request.
+    pub(super) async fn list_and_put(&mut self, key: u64, value: &str) -> Result<Success, Failure> {
+        let txn = async {
+            match &mut self.protocol {
+                Protocol::Quoring(http) => http.list_and_put(key, value).await,
+                Protocol::Etcd(etcd) => etcd.list_and_put(key, value).await,
+                Protocol::ZooKeeper(_) => ZooKeeper::unsupported(),
+                Protocol::Consul(_) => Consul::unsupported(),
+            }
+        };
+        timeout(self.timeout, txn).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::Unknown)))
+    }
+
+    /// Runs a function until it commits.
+    pub(super) async fn run(&mut self, function: Function<'_>) -> Result<Success, Failure> {
+        if let Some(client) = &self.rust_client {
+            return Box::pin(rust_client::run(client, self.layout, function)).await;
+        }
+        let (limit, protocol) = (self.timeout, &mut self.protocol);
+        let run = function::until_committed(async || match protocol {
+            Protocol::Quoring(http) => http.attempt(function).await,
+            Protocol::Etcd(etcd) => etcd.attempt(function).await,
+            Protocol::ZooKeeper(_) => ZooKeeper::unsupported().map(Some),
+            Protocol::Consul(_) => Consul::unsupported().map(Some),
+        });
+        timeout(limit, run).await.unwrap_or_else(|_| Err(timed_out(limit, Outcome::Unknown)))
     }
 
     /// Adds amounts to different accounts atomically.
@@ -204,17 +237,12 @@ impl Driver {
         timeout(self.timeout, add).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::Unknown)))
     }
 
-    pub(super) async fn set_balance(&mut self, account: u64, balance: i64) -> Result<Success, Failure> {
-        self.put(FIRST_ACCOUNT + account, &balance.to_string()).await
-    }
-
-    /// Reads the balances of the first accounts at one instant.
-    pub(super) async fn balances(&mut self, accounts: u64) -> Result<Vec<i64>, Failure> {
-        let keys: Vec<_> = (FIRST_ACCOUNT..FIRST_ACCOUNT + accounts).collect();
+    /// Reads the balances of the accounts with these keys at one instant.
+    pub(super) async fn balances(&mut self, keys: &[u64]) -> Result<Vec<i64>, Failure> {
         let read = async {
             match &mut self.protocol {
-                Protocol::Quoring(http) => http.balances(&keys).await,
-                Protocol::Etcd(etcd) => etcd.balances(&keys).await,
+                Protocol::Quoring(http) => http.balances(keys).await,
+                Protocol::Etcd(etcd) => etcd.balances(keys).await,
                 Protocol::ZooKeeper(_) => ZooKeeper::unsupported().map(|_| Vec::new()),
                 Protocol::Consul(_) => Consul::unsupported().map(|_| Vec::new()),
             }

@@ -1,9 +1,11 @@
-//! Gets and puts through the Rust client, as an application makes them: with retries and idempotency keys.
+//! Requests through the Rust client, as an application makes them: with retries and idempotency keys.
 
 use bytes::Bytes;
-use quoring_client::{Client, Error, Key, Options};
+use quoring_client::{BatchOp, Client, Error, Key, ListOptions, Names, Options, Transaction};
 
+use super::function::Function;
 use crate::tools::bench::{
+    data::{Layout, parse_balance},
     plan::{BenchPlan, ClientKind},
     stats::{Cause, Failure, Success},
 };
@@ -44,6 +46,42 @@ pub(super) async fn get(client: &Client, key: &str) -> Result<Success, Failure> 
 pub(super) async fn put(client: &Client, key: &str, value: &str) -> Result<Success, Failure> {
     let written = client.put(Key::Flat(key), Bytes::copy_from_slice(value.as_bytes())).await;
     written.map(|_| Success::default()).map_err(|error| failure(&error))
+}
+
+pub(super) async fn put_both(
+    client: &Client,
+    layout: Layout,
+    cells: [(u64, &str); 2],
+) -> Result<Success, Failure> {
+    let [one, other] =
+        cells.map(|(key, value)| BatchOp::put(Key::Flat(&layout.key_name(key)), value.to_owned().into()));
+    client.transact(&Transaction::new().then(one).then(other)).await.map_err(|error| failure(&error))?;
+    Ok(Success { absent: false, cells: 2 })
+}
+
+pub(super) async fn run(client: &Client, layout: Layout, function: Function<'_>) -> Result<Success, Failure> {
+    let listed = client.transact_with(|tx| async move {
+        match function {
+            Function::Transfer(changes) => {
+                let names = changes.map(|(key, _)| layout.key_name(key));
+                let keys = names.each_ref().map(|name| Key::Flat(name));
+                let read = tx.get_many(&keys).await?;
+                for ((key, (_, by)), value) in keys.into_iter().zip(changes).zip(read) {
+                    // The ledger finds a balance that was missing.
+                    let balance = value.and_then(|value| parse_balance(&value.bytes)).unwrap_or(0);
+                    tx.put(key, Bytes::from(balance.saturating_add(by).to_string()))?;
+                }
+                Ok::<_, Error>(0)
+            }
+            Function::ListAndPut(key, value) => {
+                let options = ListOptions::new(&Names::prefix(layout.prefix(key))).values(true);
+                let listed = tx.list_keys(&options).await?;
+                tx.put(Key::Flat(&layout.key_name(key)), Bytes::copy_from_slice(value.as_bytes()))?;
+                Ok(listed.len() as u64)
+            }
+        }
+    });
+    listed.await.map(|cells| Success { absent: false, cells }).map_err(|error| failure(&error))
 }
 
 fn failure(error: &Error) -> Failure {
