@@ -64,7 +64,7 @@ enum Rule {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Readers {
-    /// So many transactions that lock the range.
+    /// The number of transactions that lock the range.
     Locking(usize),
     Snapshot,
 }
