@@ -2,6 +2,7 @@
 
 import atexit
 import functools
+import re
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
@@ -14,6 +15,13 @@ def shared_cluster():
     cluster = Cluster()
     atexit.register(cluster.close)
     return cluster
+
+
+def code_of(page, language):
+    """Returns the examples of a page of the manual as one program."""
+    blocks = re.findall(rf"^```{language}\n(.*?)^```", (drivers.ROOT / page).read_text(), re.DOTALL | re.MULTILINE)
+    assert blocks, page
+    return "\n".join(blocks)
 
 
 class ClientsTest(unittest.TestCase):

@@ -15,7 +15,7 @@ from proxy import Proxy
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 
-from quoring._positions import position  # noqa: E402
+from quoring._positions import home, position  # noqa: E402
 
 NODE = os.environ.get("CLIENTS_NODE")
 JS = (ROOT / "clients/js/src").as_uri()
@@ -71,6 +71,22 @@ class Positions(ClientsTest):
                 self.assertEqual(found, wanted, language)
         self.assertEqual(position("md5", "abc"), 0x900150983CD24FB0)
 
+    def test_the_home_of_a_range_is_at_the_end_of_its_arc(self):
+        inner, last = position("folders", "a/b/c"), 2**64 - 1
+        for partitioner, item, wanted in [
+            ("xxh3", {"prefix": "a/b/"}, last),
+            ("folders", {"prefix": "a/b/c/"}, inner | 0xFFFFF),
+            ("folders", {"prefix": "/a/b"}, inner | 0xFFFFFFFFFF),
+            ("folders", {"from": "a/b/1", "to": "a/c"}, inner | 0xFFFFFFFFFF),
+            ("folders", {"from": "a/b/1"}, last),
+            ("ordered", {"prefix": "a"}, position("ordered", "b")),
+            ("ordered", {"prefix": "a", "to": "ab"}, position("ordered", "ab")),
+            ("ordered", {"prefix": ""}, last),
+            ("xxh3", {"key": "a", "lease": "keep"}, position("xxh3", "a")),
+            ("xxh3", {"lease": "1"}, None),
+        ]:
+            self.assertEqual(home([item], partitioner), wanted, item)
+
 
 class Answering(Proxy):
     """Answers the question for arcs itself."""
@@ -95,7 +111,8 @@ class Leaders(ClientsTest):
         for proxy in proxies:
             proxy.requests.clear()
         client(call, **arguments)
-        return [proxy.port for proxy in proxies for seen in proxy.requests if seen.target.startswith(("/kv", "/data"))]
+        paths = ("/kv", "/data", "/txn")
+        return [proxy.port for proxy in proxies for seen in proxy.requests if seen.target.startswith(paths)]
 
     def test_requests_begin_at_leaders_and_outlive_one(self):
         self.start()
@@ -120,6 +137,15 @@ class Leaders(ClientsTest):
                         return self.reached(client.proxies, client, call, **arguments) == [leader_of(row).port]
 
                     eventually(f"{call} {row} goes to its leader", is_direct)
+            ordered = sorted(rows, key=lambda row: position("xxh3", row))
+            for pair in ordered[:2], ordered[:0:-1]:
+                steps = [{"do": "put", "key": [client.name, row, "c"], "value": "v"} for row in pair]
+                highest = max(pair, key=ordered.index)
+
+                def is_at_home(steps=steps, row=highest):
+                    return self.reached(client.proxies, client, "transact", steps=steps) == [leader_of(row).port]
+
+                eventually(f"a transaction of {pair} goes to its home's leader", is_at_home)
 
         def begin(client):
             client.proxies = [self.proxy(Proxy, node) for node in nodes]

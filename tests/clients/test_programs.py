@@ -3,16 +3,18 @@
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
 import threading
+import tomllib
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from drivers import ROOT, environment
-from harness import ClientsTest
+from harness import ClientsTest, code_of
 from nodes import dying_with_caller, eventually
 from proxy import Proxy
 
@@ -95,10 +97,9 @@ class Programs(ClientsTest):
         return scratch
 
     def code_of(self, page, language):
-        blocks = re.findall(rf"^```{language}\n(.*?)^```", (ROOT / page).read_text(), re.DOTALL | re.MULTILINE)
-        self.assertTrue(blocks, page)
+        code = code_of(page, language)
         # The manual names the ports of cluster.toml.
-        return re.sub(r"http://127.0.0.1:800(\d)", lambda port: self.cluster.urls[int(port[1]) - 1], "\n".join(blocks))
+        return re.sub(r"http://127.0.0.1:800(\d)", lambda port: self.cluster.urls[int(port[1]) - 1], code)
 
     @needs_node
     def test_the_tarball_runs_the_tour_and_the_manual(self):
@@ -106,14 +107,31 @@ class Programs(ClientsTest):
         self.assertTrue((scratch / "node_modules/quoring/types.d.ts").exists())
         shutil.copy(JS_EXAMPLES / "tour.js", scratch)
         self.assertIn("ended well", self.run_well(NODE, "tour.js", cwd=scratch).stdout)
+        (scratch / "quoring").symlink_to(self.cluster.binary)
         for page in "docs/guide/javascript-client.md", "clients/js/README.md":
             (scratch / "page.js").write_text(self.code_of(page, "js"))
-            self.assertEqual(self.run_well(NODE, "page.js", cwd=scratch).stderr, "")
+            self.assertEqual(self.run_well(NODE, "page.js", cwd=scratch, PATH=str(scratch)).stderr, "")
 
     def test_the_python_of_the_manual_runs(self):
         for page in "README.md", "docs/guide/python-client.md", "clients/python/README.md":
             code = self.code_of(page, "python")
             self.assertEqual(self.run_well(sys.executable, "-W", "error", "-c", code).stderr, "")
+
+    def test_the_pytest_fixture_gives_each_test_an_empty_node(self):
+        scratch, manual = self.scratch(), code_of("docs/guide/python-client.md", "python")
+        (scratch / "quoring").symlink_to(self.cluster.binary)
+        functions = re.findall(r"^def (?:book|test_\w+)\(.*\n(?: .*\n)+", manual, re.MULTILINE)
+        second = "def test_next(quoring_url):\n  with Client() as db: assert db.count() == 0\n  print(quoring_url)\n"
+        (scratch / "test_it.py").write_text("\n".join(["from quoring import *", *functions, second]))
+        project = tomllib.loads((ROOT / "clients/python/pyproject.toml").read_text())["project"]
+        (plugin,) = project["entry-points"]["pytest11"].values()
+        command = [sys.executable, "-m", "pytest", "-s", "-W", "error", "-p", plugin]
+        output = self.run_well(*command, cwd=scratch, PATH=str(scratch), TMPDIR=str(scratch)).stdout
+        self.assertIn("2 passed", output)
+        with socket.socket() as probe:
+            self.assertNotEqual(probe.connect_ex(("127.0.0.1", int(re.search(r"127.0.0.1:(\d+)", output)[1]))), 0)
+        self.assertEqual(list(scratch.glob("quoring-*")), [])
+        self.run_well(sys.executable, "-c", "import sys, quoring.testing; assert 'pytest' not in sys.modules")
 
     def test_the_examples_while_each_node_in_turn_is_killed(self):
         lines, processes = {}, {}
@@ -169,3 +187,7 @@ class Programs(ClientsTest):
     @needs_node
     def test_what_only_javascript_has(self):
         self.run_well(NODE, Path(__file__).with_name("javascript.test.mjs"))
+
+    @needs_node
+    def test_the_functions_of_javascript(self):
+        self.run_well(NODE, Path(__file__).with_name("functions.test.mjs"))

@@ -35,6 +35,7 @@ class Python(ClientsTest):
             return {name for name in dir(kind) if not name.startswith("_")}
 
         self.assertEqual(public(Client), public(AsyncClient))
+        self.assertEqual(public(quoring.Transaction), public(quoring.AsyncTransaction))
         self.assertEqual(inspect.signature(Client).parameters, inspect.signature(AsyncClient).parameters)
         self.assertEqual(Client.put.__doc__, AsyncClient.put.__doc__)
 
@@ -57,6 +58,10 @@ class Python(ClientsTest):
             (TypeError, "a patch must be a dict", lambda: db.merge("k", [{"op": "add"}])),
             (TypeError, "each argument must be", lambda: db.txn([ops.get("k")])),
             (TypeError, "a blocking function", lambda: db.campaign("l", asyncio.sleep)),
+            (TypeError, "a blocking function", lambda: db.transact(asyncio.sleep)),
+            (ValueError, "limit must be from 1 ", lambda: db.transact(lambda tx: tx.list(limit=0))),
+            (ValueError, "1,001 items", lambda: db.transact(lambda tx: [tx.delete(str(n)) for n in range(1001)])),
+            (ValueError, "need a transaction", lambda: db.batch(ops.list("k"))),
             (ValueError, "a key is empty", lambda: db.delete("")),
             (ValueError, "1,025 bytes", lambda: db.get("k" * 1025)),
             (ValueError, "surrogate", lambda: db.get("\ud800")),

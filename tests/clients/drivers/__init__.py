@@ -5,10 +5,23 @@ and sums are decimal strings. In a value, each character stands for a byte. Time
 
     connect     servers (or else the variables), timeout, token_file, discover; it ends all that the last client had
     get, put, delete, add, swap, list
+    transact    steps, fenced (on the held lock); the timeout of `connect` is its deadline
     watch, next_event, mirror, mirrored
     register, registered, unregister
     lock, fenced_put, until_lost, unlock, campaign, observe
     rate, drain_list, drain_watch: for the benchmark
+
+The function of `transact` takes its steps in order. Each step has a `do` and its arguments. The result has `runs`, a
+number, and `seen`, which is the list that the function has returned.
+
+    get         key: adds the value, or null, to `seen`
+    list        prefix, and perhaps limit and reverse: adds a list of [key, value] to `seen`
+    put         key, value, and perhaps ttl
+    delete      key
+    increment   key: gets a decimal number, 0 if it is absent, and puts the next one
+    outside     key, value, runs: in the first `runs` runs, a plain put of the client, or a plain delete for null
+    stop_at     count: returns if the last of `seen` has at least so many items
+    compare     fails with the function's own error, `Unequal`, if the last two of `seen` differ
 
 The drivers of Python and JavaScript also take `straight_to_leaders` in `connect`, and `idempotency_key` in `add`.
 Their `OutcomeUnknown` has an `idempotency_key`.

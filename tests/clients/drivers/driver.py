@@ -9,6 +9,7 @@ import threading
 import python_loads
 import quoring
 from quoring import ops
+from quoring._runtime import finish
 
 IS_BLOCKING = sys.argv[1] == "blocking"
 
@@ -27,6 +28,10 @@ def named(key):
 
 def shown(value):
     return None if value is None else value.decode("latin-1")
+
+
+class Unequal(Exception):
+    pass
 
 
 class Driver:
@@ -61,6 +66,40 @@ class Driver:
     async def list(self, prefix):
         entries = self.db.list(prefix)
         return [entry.key for entry in entries] if IS_BLOCKING else [entry.key async for entry in entries]
+
+    async def transact(self, steps, fenced=False):
+        runs = 0
+
+        async def function(tx):
+            nonlocal runs
+            runs, seen = runs + 1, []
+            for step in steps:
+                key, value = named(step.get("key", "")), step.get("value")
+                match step["do"]:
+                    case "get":
+                        entry = await done(tx.get(key))
+                        seen.append(entry and shown(entry.value))
+                    case "list":
+                        entries = tx.list(step["prefix"], limit=step.get("limit"), reverse=step.get("reverse", False))
+                        seen.append([[entry.key, shown(entry.value)] for entry in await done(entries)])
+                    case "put":
+                        tx.put(key, value.encode("latin-1"), ttl=step.get("ttl"))
+                    case "delete":
+                        tx.delete(key)
+                    case "increment":
+                        entry = await done(tx.get(key))
+                        tx.put(key, str(entry.number + 1 if entry else 1))
+                    case "outside" if runs <= step["runs"]:
+                        await (self.delete(key) if value is None else self.put(key, value))
+                    case "stop_at" if len(seen[-1]) >= step["count"]:
+                        break
+                    case "compare" if seen[-1] != seen[-2]:
+                        raise Unequal(seen)
+            return seen
+
+        owner = self.held if fenced else self.db
+        seen = await done(owner.transact((lambda tx: finish(function(tx))) if IS_BLOCKING else function))
+        return {"runs": runs, "seen": seen}
 
     async def watch(self, prefix):
         self.events = self.db.watch(prefix)
@@ -140,7 +179,7 @@ async def main():
         command = json.loads(line)
         try:
             answer = {"result": await getattr(driver, command.pop("call"))(**command)}
-        except quoring.QuoringError as error:
+        except (quoring.QuoringError, Unequal) as error:
             answer = {"error": type(error).__name__, "text": str(error)}
             answer["idempotency_key"] = getattr(error, "idempotency_key", None)
         except (TypeError, ValueError) as error:

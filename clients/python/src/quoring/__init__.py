@@ -4,12 +4,13 @@
 """
 
 from . import ops
-from ._blocking import Client, Lease, Lock, Mirror, Registration, Watch
+from ._blocking import Client, Lease, Lock, Mirror, Registration, Transaction, Watch
 from ._client import AsyncClient
 from ._lease import AsyncLease
 from ._lock import AsyncLock
 from ._mirror import AsyncMirror
 from ._registration import AsyncRegistration
+from ._tx import AsyncTransaction
 from ._values import Cell, Deleted, Entry, Event, Holder, Json, Key, LeaseInfo, Result, Row, Value
 from ._watch import AsyncWatch
 from .errors import (
@@ -35,6 +36,7 @@ __all__ = [
     "AsyncLock",
     "AsyncMirror",
     "AsyncRegistration",
+    "AsyncTransaction",
     "AsyncWatch",
     "BatchFailed",
     "Cell",
@@ -63,6 +65,7 @@ __all__ = [
     "Result",
     "Row",
     "TooLarge",
+    "Transaction",
     "Unauthorized",
     "Unavailable",
     "Value",

@@ -17,6 +17,7 @@ from ._mirror import AsyncMirror, Copy, Follower
 from ._registration import AsyncRegistration
 from ._runtime import Runtime, finish
 from ._threads import Threads
+from ._tx import AsyncTransaction
 from ._values import Duration, Event
 from ._watch import AsyncWatch
 
@@ -49,6 +50,10 @@ def _blocking(method: Callable[Concatenate[Inner, P], Awaitable[T]]) -> Callable
     return _converted(method, finish)
 
 
+def _buffering(method: Callable[Concatenate[Inner, P], None]) -> Callable[Concatenate[_Facade[Inner], P], None]:
+    return _converted(method, lambda _: None)
+
+
 def _opening(
     method: Callable[Concatenate[Inner, P], Awaitable[T]], wrap: Callable[[T], U]
 ) -> Callable[Concatenate[_Facade[Inner], P], U]:
@@ -79,6 +84,34 @@ class _Entered(_Facade[Inner]):
     def __exit__(self, *error: object) -> None:
         inner: Any = self._inner
         finish(inner.__aexit__(*error))
+        _uwsgi.let_threads_rest()
+
+
+class Transaction(_Facade[AsyncTransaction]):
+    __doc__ = AsyncTransaction.__doc__
+
+    get = _blocking(AsyncTransaction.get)
+    get_many = _blocking(AsyncTransaction.get_many)
+    list = _blocking(AsyncTransaction.list)
+    rows = _blocking(AsyncTransaction.rows)
+    put = _buffering(AsyncTransaction.put)
+    delete = _buffering(AsyncTransaction.delete)
+    touch = _buffering(AsyncTransaction.touch)
+    add = _buffering(AsyncTransaction.add)
+    append = _buffering(AsyncTransaction.append)
+
+
+def _transact(inner: AsyncClient | AsyncLock, function: Callable[[Transaction], T], timeout: Duration | None) -> T:
+    async def run(tx: AsyncTransaction) -> T:
+        result = function(Transaction(tx))
+        if inspect.iscoroutine(result):
+            result.close()
+            raise TypeError("transact needs a blocking function; a coroutine needs AsyncClient")
+        return result
+
+    try:
+        return finish(inner.transact(run, timeout=timeout))
+    finally:
         _uwsgi.let_threads_rest()
 
 
@@ -159,6 +192,11 @@ class Lock(_Entered[AsyncLock]):
     def __init__(self, inner: AsyncLock) -> None:
         super().__init__(inner)
         self.name = inner.name
+
+    def transact(self, function: Callable[[Transaction], T], *, timeout: Duration | None = None) -> T:
+        return _transact(self._inner, function, timeout)
+
+    transact.__doc__ = AsyncLock.transact.__doc__
 
     @property
     def token(self) -> int:
@@ -266,6 +304,11 @@ class Client(_Entered[AsyncClient]):
     observe = _iterating(AsyncClient.observe)
     locks = _iterating(AsyncClient.locks)
     break_lock = _blocking(AsyncClient.break_lock)
+
+    def transact(self, function: Callable[[Transaction], T], *, timeout: Duration | None = None) -> T:
+        return _transact(self._inner, function, timeout)
+
+    transact.__doc__ = AsyncClient.transact.__doc__
 
     @overload
     def campaign(

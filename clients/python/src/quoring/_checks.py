@@ -9,6 +9,7 @@ from urllib.parse import quote
 from ._values import Cell, Duration, Json, Key, Value, dump
 
 MAX_NAME_BYTES = 1024
+MAX_RANGE_CELLS = 10_000
 MAX_TTL_SECONDS = 100 * 365 * 24 * 3600
 FLAT_TABLE, FLAT_COLUMN = "kv", "value"
 
@@ -55,6 +56,15 @@ def key(found: Key) -> str | Cell:
     if not isinstance(found, tuple) or len(found) != 3:
         raise wrong_type("a key", "a str, or a tuple of table, row and column", found)
     return Cell(name(found[0], "a table"), name(found[1], "a row"), name(found[2], "a column"))
+
+
+def bounds(prefix: str, start: str | None, end: str | None) -> dict[str, str | None]:
+    # A node ignores an empty bound, and a list would then go on to the end of its table.
+    return {
+        "prefix": text(prefix, "prefix") or None,
+        "from": None if start is None else text(start, "start") or None,
+        "to": None if end is None else name(end, "end"),
+    }
 
 
 def value(found: Value) -> tuple[bytes, str | None]:

@@ -13,6 +13,7 @@ from ._blocks import Opening
 from ._campaign import Stop, campaign
 from ._connection import Connection, Request, parse
 from ._credentials import File, Token, tls_context
+from ._functions import transact
 from ._lease import AsyncLease, Keeper, check_ttl, lease_path
 from ._lists import Lists
 from ._lock import MAX_LOCK_TEXT_BYTES, AsyncLock, Contender, lock_path
@@ -20,6 +21,7 @@ from ._mirror import AsyncMirror, Follower
 from ._nodes import parse_urls
 from ._registration import AsyncRegistration
 from ._runtime import Response, Runtime
+from ._tx import AsyncTransaction
 from ._values import Cell, Duration, Holder, Key, LeaseInfo, Value
 from ._view import Session
 from ._waiting import until_changed
@@ -46,8 +48,8 @@ class AsyncClient(Lists):
         timeout: The seconds of one call, with all its attempts.
         heartbeat: How often a watch or a wait hears from its node. It leaves a frozen node soon after that time.
         discover: Whether to learn the other nodes from the cluster, once a minute.
-        straight_to_leaders: Whether a request for a cell or a row begins at the node that leads its shard, which saves
-            a hop. A token needs the right `cluster: read`.
+        straight_to_leaders: Whether a transaction, or a request for a cell or a row, begins at the node that leads its
+            shard, which saves a hop. A token needs the right `cluster: read`.
         max_value: The bytes of the largest value, as the cluster's setting has it.
         max_connections: How many calls are under way at once, while the others wait. As many waits keep a connection.
     """
@@ -136,6 +138,18 @@ class AsyncClient(Lists):
     def session_token(self) -> str | None:
         """The token that covers this session so far, for `session` in any process."""
         return self._session.token if self._session else None
+
+    async def transact(
+        self, function: Callable[[AsyncTransaction], Awaitable[T]], *, timeout: Duration | None = None
+    ) -> T:
+        """Runs a function as one transaction, and returns its result.
+
+        If what the function has read changes before the commit, it runs again, so it should have no other effects.
+        An exception applies nothing. Like a result, it reaches the caller only if all reads were true at one instant.
+
+        Raises `Conflict` if no run succeeds within `timeout`, which is by default the client's.
+        """
+        return await transact(self, function, timeout)
 
     def watch(
         self,

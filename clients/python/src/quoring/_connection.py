@@ -26,7 +26,7 @@ from . import _checks, _failures
 from ._credentials import Token
 from ._failures import Failure, Remedy, Schedule
 from ._gate import Gate, Ticket
-from ._leaders import REFRESH_SECONDS, Leaders, row_of
+from ._leaders import REFRESH_SECONDS, Leaders, Locate, locator_of
 from ._nodes import PROBE_DELAY_SECONDS, Node, parse_url
 from ._process import pass_on_interruption, process
 from ._runtime import CONNECT_SECONDS, Home, NoAnswer, Response, Runtime, clock
@@ -50,6 +50,7 @@ MAX_NODES = 64
 MAX_DOUBTED_KEYS = 256
 LATE_ANSWER_SECONDS = 3.0
 """How long after its end a long poll may take to get an answer."""
+STRICT = "handling=strict"
 
 Query = Mapping[str, str | int | None]
 
@@ -77,6 +78,8 @@ class Request:
     """Sees each answer, and may raise a `Failure`."""
     is_in_doubt: bool = False
     """Whether an attempt may have been applied without saying so."""
+    locate: Locate | None = None
+    """Finds the shard that decides a request whose path names no row."""
 
     def target(self) -> str:
         if not self.query:
@@ -218,7 +221,7 @@ class Connection:
             raise Failure(QuoringError("the client is closed"), Remedy.NONE, is_in_doubt=False)
 
     def headers_of(self, node: Node, request: Request) -> dict[str, str]:
-        headers = {**request.headers, **node.headers, "Prefer": "handling=strict"}
+        headers = {"Prefer": STRICT, **request.headers, **node.headers}
         if self.token.header:
             headers["Authorization"] = self.token.header
         # A proxy may decode these, and then take them for the structure of the path.
@@ -385,8 +388,8 @@ class Connection:
     def _leader_of(self, request: Request) -> Node | None:
         if self._leaders is None or len(self.nodes) < 2 or self.is_closed:
             return None
-        row = row_of(request.path, request.query)
-        return None if row is None else self._leaders.find(self.nodes, row, self._ask_for_arcs)
+        locate = request.locate or locator_of(request.path, request.query)
+        return None if locate is None else self._leaders.find(self.nodes, locate, self._ask_for_arcs)
 
     async def _ask_for_arcs(self, node: Node) -> Response:
         return await self._attempt(node, Request("GET", "/ring/led"), math.inf, REFRESH_SECONDS)

@@ -34,6 +34,8 @@ _POSITION = re.compile(r"[0-9a-fA-F]{16}").fullmatch
 _ROW = re.compile(r"/kv/(.+)|/data/[^/]+/([^/]+)").match
 
 Ask = Callable[[Node], Awaitable[Response]]
+Locate = Callable[[str], int | None]
+"""Returns the position of a request on the ring under a partitioner, if the client can compute it."""
 
 
 @dataclass(slots=True)
@@ -68,10 +70,10 @@ def _claim_in(response: Response) -> _Claim | None:
     return _Claim(clock(), partitioner, sorted((int(start, 16), int(end, 16) or _RING_END) for start, end in arcs))
 
 
-def row_of(path: str, query: Mapping[str, object] | None) -> str | None:
-    """Returns the row of a request that needs its leader. Any replica answers a read with a weaker consistency."""
+def locator_of(path: str, query: Mapping[str, object] | None) -> Locate | None:
+    """Locates the row of a request that needs its leader. Any replica answers a read with a weaker consistency."""
     found = None if query and query.get("consistency") else _ROW(path)
-    return unquote(found[1] or found[2]) if found else None
+    return functools.partial(position, row=unquote(found[1] or found[2])) if found else None
 
 
 class Leaders:
@@ -82,8 +84,8 @@ class Leaders:
         self._said: weakref.WeakKeyDictionary[Node, _Said] = weakref.WeakKeyDictionary()
         self._warn_at = -math.inf
 
-    def find(self, nodes: list[Node], row: str, ask: Ask) -> Node | None:
-        """Returns the node that is known to lead a row, and begins to ask those whose answer is due."""
+    def find(self, nodes: list[Node], locate: Locate, ask: Ask) -> Node | None:
+        """Returns the node that is known to lead a position, and begins to ask those whose answer is due."""
         now, leader = clock(), None
         newest = now - MAX_AGE_SECONDS
         places: dict[str, int | None] = {}
@@ -99,7 +101,7 @@ class Leaders:
             if claim is None or claim.at <= newest or node.silent_at > node.heard_at:
                 continue
             if claim.partitioner not in places:
-                places[claim.partitioner] = position(claim.partitioner, row)
+                places[claim.partitioner] = locate(claim.partitioner)
             if (place := places[claim.partitioner]) is not None and claim.covers(place):
                 leader, newest = node, claim.at
         return leader

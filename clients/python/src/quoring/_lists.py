@@ -10,21 +10,12 @@ from collections.abc import AsyncIterator
 from . import _checks
 from ._cells import Cells
 from ._connection import Request, parse, unknown
-from ._values import Deleted, Entry, Members, Row, entry_of
+from ._values import Deleted, Entry, Members, Row, entry_of, row_in
 from .errors import QuoringError
 
 
 def _path(table: str | None) -> str:
     return "/kv" if table is None else f"/data/{_checks.segment(_checks.name(table, 'a table'))}"
-
-
-def _range(prefix: str, start: str | None, end: str | None) -> dict[str, str | None]:
-    # A node ignores an empty bound, and a list would then go on to the end of its table.
-    return {
-        "prefix": _checks.text(prefix, "prefix") or None,
-        "from": None if start is None else _checks.text(start, "start") or None,
-        "to": None if end is None else _checks.name(end, "end"),
-    }
 
 
 class Lists(Cells):
@@ -51,7 +42,7 @@ class Lists(Cells):
         delimiter: str | None = None,
     ) -> AsyncIterator[Entry]:
         """Yields flat keys with their values, by name. With a `delimiter`, it leaves out the keys in folders."""
-        async for page in self._by_name(None, _range(prefix, start, end), reverse, delimiter, values=True):
+        async for page in self._by_name(None, _checks.bounds(prefix, start, end), reverse, delimiter, values=True):
             for cell in page["keys"]:
                 yield entry_of(cell["key"], cell)
 
@@ -69,7 +60,7 @@ class Lists(Cells):
 
         A name that has the `delimiter` after the prefix is cut behind it, and stands once for its whole folder.
         """
-        async for page in self._by_name(table, _range(prefix, start, end), reverse, delimiter, values=False):
+        async for page in self._by_name(table, _checks.bounds(prefix, start, end), reverse, delimiter, values=False):
             names = [item["key"] for item in page["keys"]] if table is None else [item["row"] for item in page["rows"]]
             for name in sorted(names + page.get("prefixes", []), reverse=reverse):
                 yield name
@@ -79,11 +70,11 @@ class Lists(Cells):
     ) -> AsyncIterator[Row]:
         """Yields the rows of a table with their columns, by name."""
         _checks.name(table, "a table")
-        async for page in self._by_name(table, _range(prefix, start, end), reverse, None, values=True):
+        async for page in self._by_name(table, _checks.bounds(prefix, start, end), reverse, None, values=True):
             for item in page["rows"]:
                 name = item["row"]
                 if not item.get("too_large"):
-                    yield Row(name, {column: entry_of(name, cell) for column, cell in item["columns"].items()})
+                    yield row_in(item)
                 elif columns := await self.row(table, name):
                     yield Row(name, columns)
 
@@ -97,7 +88,7 @@ class Lists(Cells):
         self, prefix: str = "", *, table: str | None = None, start: str | None = None, end: str | None = None
     ) -> int:
         """Counts flat keys, or the rows of a table."""
-        query = {**_range(prefix, start, end), **self._freshness, "count": "true"}
+        query = {**_checks.bounds(prefix, start, end), **self._freshness, "count": "true"}
         total: int = sum([page["count"] async for page in self._pages(_path(table), query)])
         return total
 
@@ -111,7 +102,7 @@ class Lists(Cells):
         all: bool = False,
     ) -> Deleted:
         """Removes flat keys, or rows of a table, one by one. Without a bound, the call needs `all=True`."""
-        bounds = _range(prefix, start, end)
+        bounds = _checks.bounds(prefix, start, end)
         if any(bounds.values()) == _checks.flag(all, "all"):
             raise ValueError("give either a prefix, start or end that is not empty, or all=True")
         deleted, kept, cursor = 0, 0, None

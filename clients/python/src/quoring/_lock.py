@@ -4,21 +4,25 @@ from __future__ import annotations
 
 import functools
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Self
+from typing import Self, TypeVar
 
 from . import _checks, ops
 from ._connection import Connection, Request, is_passing, log, parse
 from ._failures import FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS
+from ._functions import transact
 from ._gate import Gate, Ticket
 from ._lease import Keeper
 from ._runtime import clock
 from ._transactions import Transactions
-from ._values import Duration, Result
+from ._tx import AsyncTransaction
+from ._values import Duration, Results
 from ._waiting import until_changed
 from .errors import Conflict, Gone, Locked, LockLost, QuoringError, Refused, Unauthorized
 from .ops import Condition, Operation
+
+T = TypeVar("T")
 
 MAX_LOCK_TEXT_BYTES = 4096
 OBSERVE_SECONDS = 20.0
@@ -36,8 +40,8 @@ def lock_path(name: str) -> str:
 class AsyncLock:
     """A lock that is held. Leaving its `with` block releases it, and raises `LockLost` if it was lost before.
 
-    A holder can lose the lock without knowing, for example while it is paused. Write by `txn`, and give other systems
-    the `token`.
+    A holder can lose the lock without knowing, for example while it is paused. Write by `txn` or `transact`, and give
+    other systems the `token`.
 
     Each later `with` waits for the lock again, and gets a new `token`. Threads or tasks that share it take turns.
     """
@@ -72,14 +76,31 @@ class AsyncLock:
     def _loss(self) -> LockLost:
         return LockLost(f"the lock {self.name!r} with the token {self.token} is not held any more")
 
-    async def txn(self, *items: Condition | Operation, idempotency_key: str | None = None) -> list[Result | None]:
+    async def txn(self, *items: Condition | Operation, idempotency_key: str | None = None) -> Results:
         """Works as the client's `txn`, but applies nothing and raises `LockLost` unless the lock is still held."""
         # A repeat must reach the cluster, which alone knows the answer to the first call.
         if self.lost and idempotency_key is None:
             raise self._loss()
         keeper, fence = self._keeper, ops.if_lock(self.name, self.lease, self.token)
+        call = self._contender.data.txn(*items, fence, idempotency_key=idempotency_key)
+        return await self._fenced(call, keeper, fence)
+
+    async def transact(
+        self, function: Callable[[AsyncTransaction], Awaitable[T]], *, timeout: Duration | None = None
+    ) -> T:
+        """Works as the client's `transact`, but applies nothing and raises `LockLost` unless the lock is still held."""
+        keeper, fence = self._keeper, ops.if_lock(self.name, self.lease, self.token)
+
+        def fences() -> list[Condition]:
+            if keeper.is_lost():
+                raise self._loss()
+            return [fence]
+
+        return await self._fenced(transact(self._contender.data, function, timeout, fences), keeper, fence)
+
+    async def _fenced(self, call: Awaitable[T], keeper: Keeper, fence: Condition) -> T:
         try:
-            return await self._contender.data.txn(*items, fence, idempotency_key=idempotency_key)
+            return await call
         except Conflict as error:
             if error.failed is not fence:
                 raise

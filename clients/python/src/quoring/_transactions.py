@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import functools
+from collections.abc import Sequence
 from typing import Any
 
 from . import _checks, _failures
-from ._connection import Request, parse
+from ._connection import STRICT, Request, parse
 from ._failures import Failure, Remedy
+from ._positions import home
 from ._runtime import Response
-from ._values import Result, dump, result_of
+from ._values import Members, Result, Results, dump, result_of
 from ._view import View
 from .errors import BatchFailed, LeaseLost, QuoringError
 from .ops import Condition, Operation
@@ -23,6 +26,13 @@ def json_request(method: str, path: str, data: Any) -> Request:
     if len(body) > MAX_BODY_BYTES:
         raise ValueError(f"the request has {len(body):,} bytes as JSON, and may have {MAX_BODY_BYTES:,}")
     return Request(method, path, body=body, headers={"Content-Type": "application/json"})
+
+
+def _keyed(request: Request, key: str | None) -> Request:
+    # No other request can have a random key, so the node may skip the round that detects a reuse.
+    if key is None:
+        request.headers["Prefer"] = f"{STRICT}, random-key"
+    return request.keyed(key)
 
 
 def note_lease(request: Request, operations: list[Operation]) -> None:
@@ -79,12 +89,18 @@ class Transactions(View):
         _checks.size(operation.operand, self._max_value)
         return operation
 
-    async def txn(self, *items: Condition | Operation, idempotency_key: str | None = None) -> list[Result | None]:
+    async def txn(self, *items: Condition | Operation, idempotency_key: str | None = None) -> Results:
         """Applies all operations if all conditions hold, at one instant. Both come from `ops`.
 
         Returns a result for each operation, which is `None` if its cell is missing. Raises `Conflict` if a condition
         does not hold, and `Refused` for an update that breaks a bound. The error's `failed` is that item.
         """
+        results = await self._txn(items, idempotency_key)
+        return [result_of(result) if result["status"] == 200 else None for result in results]
+
+    async def _txn(
+        self, items: Sequence[Condition | Operation], idempotency_key: str | None, timeout: float | None = None
+    ) -> list[Members]:
         if len(items) > MAX_TRANSACTION_ITEMS:
             raise ValueError(f"a transaction has {len(items):,} items, and may have {MAX_TRANSACTION_ITEMS:,}")
         conditions = [item for item in items if isinstance(item, Condition)]
@@ -92,18 +108,20 @@ class Transactions(View):
         operations = [self._check_operation(item, wanted) for item in items if not isinstance(item, Condition)]
         body = {"if": [item.members for item in conditions], "then": [item.members() for item in operations]}
         request = json_request("POST", "/txn", body)
+        request.locate = functools.partial(home, body["if"] + body["then"])
         # A key would make a snapshot leave a record.
-        if any(operation.kind != "get" for operation in operations):
-            note_lease(request.keyed(idempotency_key), operations)
+        if any(operation.kind not in ("get", "list") for operation in operations):
+            note_lease(_keyed(request, idempotency_key), operations)
         try:
-            response = await self._send(request)
+            response = await self._send(request, timeout)
         except Failure as failure:
             if failed := failure.problem.get("failed"):
                 failure.error.failed = (conditions if failed["in"] == "if" else operations)[failed["index"]]
             raise of_lease(failure.error) from None
-        return [result_of(result) if result["status"] == 200 else None for result in parse(response)["results"]]
+        results: list[Members] = parse(response)["results"]
+        return results
 
-    async def batch(self, *operations: Operation, idempotency_key: str | None = None) -> list[Result | None]:
+    async def batch(self, *operations: Operation, idempotency_key: str | None = None) -> Results:
         """Sends many operations at once. Those on one row are atomic, and rows succeed or fail independently.
 
         Returns a result for each operation, which is `None` if its cell is missing. If any operation fails, the call
@@ -112,9 +130,11 @@ class Transactions(View):
         if len(operations) > MAX_BATCH_OPERATIONS:
             raise ValueError(f"a batch has {len(operations):,} operations, and may have {MAX_BATCH_OPERATIONS:,}")
         checked = [self._check_operation(item, "an operation from quoring.ops") for item in operations]
+        if any(operation.kind == "list" or operation.options.get("ttl") == "keep" for operation in checked):
+            raise ValueError('a list, and a put with ttl="keep", need a transaction instead of a batch')
         request = json_request("POST", "/batch", [operation.members() for operation in checked])
         if any(operation.kind != "get" for operation in checked):
-            request.keyed(idempotency_key)
+            _keyed(request, idempotency_key)
         known = _BatchResults(len(checked))
         request.judge = known.record
         try:

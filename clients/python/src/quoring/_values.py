@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, Literal, NamedTuple, TypeAlias
@@ -47,6 +48,11 @@ class _Decodable:
         """The value, decoded as UTF-8."""
         return self._bytes().decode()
 
+    @property
+    def number(self) -> int:
+        """The value as an integer."""
+        return int(self._bytes())
+
     def json(self) -> Any:
         """Returns the value, parsed as JSON."""
         return json.loads(self._bytes())
@@ -69,17 +75,24 @@ class Entry(_Decodable):
 
 @dataclass(slots=True)
 class Result(_Decodable):
-    """The result of an operation. A `get` has the value, and an `add` has the sum."""
+    """The result of an operation. A `get` has the value, an `add` has the sum, and a `list` has the version 0."""
 
     version: int
     value: bytes | None = None
     content_type: str | None = None
     expires_at: datetime | None = None
+    entries: Sequence[Entry] = field(default=(), repr=False)
+    """The flat keys of a `list`."""
+    rows: Sequence[Row] = field(default=(), repr=False)
+    """The rows of a `list` of a table."""
+    digest: str = field(default="", repr=False)
+    """What `ops.if_digest` takes to check that a `list` is still true."""
+    more: bool = field(default=False, repr=False)
+    """Whether a `list` has reached its limit, so that more may follow."""
 
-    @property
-    def number(self) -> int:
-        """The value as an integer."""
-        return int(self._bytes())
+
+Results: TypeAlias = list[Result | Any]
+"""`Any` stands for the `None` of a `get`, `delete` or `touch` of a missing cell. No other result needs a check."""
 
 
 @dataclass(slots=True)
@@ -151,7 +164,15 @@ def entry_of(key: str, cell: Members) -> Entry:
     return Entry(key, value_in(cell) or b"", cell["version"], cell.get("content_type"), expiry_in(cell), lease)
 
 
+def row_in(item: Members) -> Row:
+    return Row(item["row"], {column: entry_of(item["row"], cell) for column, cell in item["columns"].items()})
+
+
 def result_of(cell: Members) -> Result:
+    if "digest" in cell:
+        entries = [entry_of(item["key"], item) for item in cell.get("keys", [])]
+        rows = [row_in(item) for item in cell.get("rows", [])]
+        return Result(0, entries=entries, rows=rows, digest=cell["digest"], more=cell["more"])
     return Result(cell["version"], value_in(cell), cell.get("content_type"), expiry_in(cell))
 
 

@@ -24,19 +24,19 @@ class View:
     """The parameters that ask for the consistency of reads."""
     _session: Session | None
 
-    async def _send(self, request: Request) -> Response:
+    async def _send(self, request: Request, timeout: float | None = None) -> Response:
         """Returns a successful answer, or raises a `Failure`."""
         session = self._session
         if session is None:
-            return await self._connection.send(request)
+            return await self._connection.send(request, timeout)
         # Each token follows from the one before, so the requests of a session run one at a time.
-        connection = self._connection
+        connection, timeout = self._connection, timeout or self._connection.timeout
         turn, ticket = connection.turn_of(session), Ticket(clock())
         try:
-            if not turn.try_enter(ticket) and await turn.wait_while_served(ticket, connection.timeout) is None:
+            if not turn.try_enter(ticket) and await turn.wait_while_served(ticket, timeout) is None:
                 raise connection.unsent(request)
             request.headers["Quoring-Session"] = session.token
-            response = await connection.send(request)
+            response = await connection.send(request, timeout)
             session.token, turn.served_at = response.headers.get("Quoring-Session", session.token), clock()
             return response
         except Failure as failure:

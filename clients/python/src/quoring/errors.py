@@ -31,7 +31,7 @@ class OutcomeUnknown(QuoringError):
     """The write may have been applied, or may be applied later."""
 
     idempotency_key: str | None = None
-    """Repeat the call with this key within ten minutes, and it is applied once."""
+    """Repeat the call with this key within ten minutes, and it is applied once. `transact` has none."""
 
     @property
     def may_have_been_applied(self) -> bool:
@@ -43,7 +43,7 @@ class Unavailable(QuoringError):
 
 
 class Conflict(QuoringError):
-    """A condition does not hold."""
+    """A condition does not hold, or the function of `transact` has met conflicts until its timeout."""
 
     version: int | None = None
     """The present version of the cell, if it exists."""

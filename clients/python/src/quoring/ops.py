@@ -15,6 +15,7 @@ from typing import Literal
 from . import _checks
 from ._values import Cell, Duration, Key, Members, Value, dump, value_members
 
+# `list` is left out, so that `import *` does not hide the built-in.
 __all__ = [
     "Condition",
     "Operation",
@@ -23,9 +24,12 @@ __all__ = [
     "delete",
     "get",
     "if_absent",
+    "if_digest",
+    "if_empty",
     "if_exists",
     "if_lease",
     "if_lock",
+    "if_not_empty",
     "if_value",
     "if_version",
     "merge",
@@ -36,9 +40,9 @@ __all__ = [
 
 @dataclass(slots=True)
 class Operation:
-    """An operation on one cell. The functions of this module make it."""
+    """An operation on one cell, or a list, whose `key` is its prefix. The functions of this module make it."""
 
-    kind: Literal["get", "put", "delete", "touch", "add", "append", "merge"]
+    kind: Literal["get", "put", "delete", "touch", "add", "append", "merge", "list"]
     key: str | Cell
     version: int | None = None
     options: dict[str, str | int] = field(default_factory=dict)
@@ -47,6 +51,8 @@ class Operation:
 
     def members(self) -> Members:
         """Returns the operation as the API's JSON has it."""
+        if self.kind == "list":
+            return {"op": self.kind, **self.options}
         members: Members = {"op": self.kind, **_naming(self.key), **self.options}
         if self.kind in ("put", "append"):
             members |= value_members(self.operand)
@@ -68,6 +74,11 @@ class Condition:
 
 def _naming(key: str | Cell) -> Members:
     return {"key": key} if isinstance(key, str) else key._asdict()
+
+
+def _range(prefix: str, table: str | None, start: str | None, end: str | None) -> Members:
+    members = {"prefix": ""} | {name: bound for name, bound in _checks.bounds(prefix, start, end).items() if bound}
+    return members if table is None else {"table": _checks.name(table, "a table"), **members}
 
 
 def _operation(
@@ -97,18 +108,41 @@ def get(key: Key) -> Operation:
     return _operation("get", key, None)
 
 
+def list(
+    prefix: str = "",
+    *,
+    table: str | None = None,
+    start: str | None = None,
+    end: str | None = None,
+    reverse: bool = False,
+    limit: int | None = None,
+    values: bool = True,
+) -> Operation:
+    """Reads flat keys, or the rows of a table, by name, as they were before the transaction. A batch cannot list."""
+    options = _range(prefix, table, start, end)
+    options |= {"reverse": _checks.flag(reverse, "reverse"), "values": _checks.flag(values, "values")}
+    if limit is not None:
+        options["limit"] = _checks.integer(limit, "limit", 1, _checks.MAX_RANGE_CELLS)
+    return Operation("list", options["prefix"], options=options)
+
+
 def put(
     key: Key,
     value: Value,
     *,
     version: int | None = None,
-    ttl: Duration | None = None,
+    ttl: Duration | Literal["keep"] | None = None,
     expires_at: datetime | None = None,
     lease: str | None = None,
     content_type: str | None = None,
 ) -> Operation:
-    """Writes a cell. `lease` is the id of a lease, or `"keep"` to leave the cell with the lease that it has."""
-    operation = _with_value(_operation("put", key, version, ttl, lease), value, content_type)
+    """Writes a cell. `lease` is the id of a lease, or `"keep"` to leave the cell with the lease that it has.
+
+    In a transaction, `ttl="keep"` leaves the cell with the expiry that it had before.
+    """
+    operation = _with_value(_operation("put", key, version, None if ttl == "keep" else ttl, lease), value, content_type)
+    if ttl == "keep":
+        operation.options["ttl"] = "keep"
     if expires_at is not None:
         if not isinstance(expires_at, datetime):
             raise _checks.wrong_type("expires_at", "a datetime", expires_at)
@@ -192,6 +226,27 @@ def if_absent(key: Key) -> Condition:
 def if_value(key: Key, value: Value) -> Condition:
     """Holds if the cell has exactly these bytes."""
     return Condition({**_naming(_checks.key(key)), **value_members(_checks.value(value)[0])})
+
+
+def if_digest(
+    prefix: str, digest: str, *, table: str | None = None, start: str | None = None, end: str | None = None
+) -> Condition:
+    """Holds if a `list` with these bounds, which has returned this digest, would find the same names and versions."""
+    return Condition({**_range(prefix, table, start, end), "digest": _checks.string(digest, "a digest")})
+
+
+def if_empty(
+    prefix: str = "", *, table: str | None = None, start: str | None = None, end: str | None = None
+) -> Condition:
+    """Holds if a range has no flat key, or no row of a table."""
+    return Condition({**_range(prefix, table, start, end), "exists": False})
+
+
+def if_not_empty(
+    prefix: str = "", *, table: str | None = None, start: str | None = None, end: str | None = None
+) -> Condition:
+    """Holds if a range has a flat key, or a row of a table."""
+    return Condition({**_range(prefix, table, start, end), "exists": True})
 
 
 def if_lease(lease: str) -> Condition:

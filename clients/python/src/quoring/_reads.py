@@ -1,0 +1,143 @@
+"""What one run of a function has read from the cluster, and the conditions under which all of that still holds."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+
+from . import _checks, ops
+from ._checks import FLAT_COLUMN, FLAT_TABLE
+from ._transactions import MAX_TRANSACTION_ITEMS
+from ._values import Cell, Entry, Key, Members, entry_of, result_of
+from .errors import Conflict
+from .ops import Condition, Operation
+
+MAX_RANGES = 100
+
+Send = Callable[[Sequence[Condition | Operation]], Awaitable[list[Members]]]
+
+
+class Outdated(Conflict):
+    """Ends a run that has read something that has changed since."""
+
+    def __init__(self, failed: Condition) -> None:
+        what = {name: value for name, value in failed.members.items() if name not in ("digest", "version")}
+        super().__init__(f"{what} has changed")
+        self.failed = failed
+
+
+def cell_of(key: Key) -> Cell:
+    """A flat key is also a cell of a table, and a function may use both names."""
+    checked = _checks.key(key)
+    return Cell(FLAT_TABLE, checked, FLAT_COLUMN) if isinstance(checked, str) else checked
+
+
+def _is_flat(cell: Cell) -> bool:
+    return cell.table == FLAT_TABLE and cell.column == FLAT_COLUMN
+
+
+def _unchanged(cell: Cell, entry: Entry | None) -> Condition:
+    return ops.if_version(cell.row if _is_flat(cell) else cell, entry.version if entry else 0)
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Span:
+    """A range of flat keys, or of a table's rows. Python orders strings as their UTF-8 is ordered."""
+
+    table: str | None
+    prefix: str
+    start: str
+    end: str | None
+
+    def __contains__(self, cell: Cell) -> bool:
+        return (
+            (_is_flat(cell) if self.table is None else cell.table == self.table)
+            and cell.row.startswith(self.prefix)
+            and self.start <= cell.row
+            and (self.end is None or cell.row < self.end)
+        )
+
+
+class Reads:
+    def __init__(self, send: Send, fences: int) -> None:
+        self.cells: dict[Cell, Entry | None] = {}
+        self.conditions: list[Condition] = []
+        self.answers = 0
+        self.failure: Exception | None = None
+        """Why the run cannot commit, even if its function has caught this error."""
+        self.has_ended = False
+        self._send = send
+        self._max_conditions = MAX_TRANSACTION_ITEMS - fences
+        self._lists: dict[tuple[Span, bool, int | None], Span] = {}
+        """The part of its range that each list has read."""
+
+    def check_running(self) -> None:
+        if self.has_ended:
+            raise RuntimeError("this transaction has ended; use it only while its function runs")
+        if self.failure:
+            raise self.failure
+
+    @contextlib.contextmanager
+    def _noting_failure(self) -> Iterator[None]:
+        self.check_running()
+        try:
+            yield
+        except Exception as error:
+            if not self.has_ended:
+                self.failure = self.failure or error
+            raise
+
+    async def _ask(self, operations: list[Operation]) -> list[Members]:
+        results = await self._send(operations)
+        # Other tasks of the function may have read or failed meanwhile.
+        self.check_running()
+        if len(self.conditions) + len(operations) > self._max_conditions:
+            raise ValueError(f"a function may read {self._max_conditions:,} keys and ranges; a list counts as one")
+        self.answers += 1
+        return results
+
+    def _knows(self, cell: Cell) -> bool:
+        return cell in self.cells or any(cell in span for span in self._lists.values())
+
+    def _note(self, cell: Cell, entry: Entry | None) -> None:
+        earlier = self.cells.get(cell)
+        if self._knows(cell) and (earlier and earlier.version) != (entry and entry.version):
+            raise Outdated(_unchanged(cell, earlier))
+        self.cells.setdefault(cell, entry)
+
+    async def fetch(self, cells: list[Cell]) -> None:
+        """Reads those of the cells that are not known yet."""
+        with self._noting_failure():
+            unknown = [cell for cell in dict.fromkeys(cells) if not self._knows(cell)]
+            results = await self._ask([ops.get(cell) for cell in unknown]) if unknown else []
+            for cell, result in zip(unknown, results, strict=True):
+                entry = entry_of(cell.row, result) if result["status"] == 200 else None
+                if not self._knows(cell):
+                    self.conditions.append(_unchanged(cell, entry))
+                self._note(cell, entry)
+
+    async def scan(self, span: Span, reverse: bool, limit: int | None) -> Span:
+        """Reads a range, and returns the part of it whose cells are known now."""
+        with self._noting_failure():
+            if known := self._lists.get((span, reverse, limit)):
+                return known
+            if span in self._lists.values():
+                return span
+            bounds = dataclasses.asdict(span)
+            (members,) = await self._ask([ops.list(**bounds, reverse=reverse, limit=limit)])
+            if len(self._lists) == MAX_RANGES:
+                raise ValueError(f"a function may list {MAX_RANGES} ranges")
+            result, known = result_of(members), span
+            found = {Cell(FLAT_TABLE, entry.key, FLAT_COLUMN): entry for entry in result.entries}
+            for row in result.rows:
+                found |= {Cell(bounds["table"], row.name, column): entry for column, entry in row.columns.items()}
+            if result.more:
+                last = next(reversed(found)).row
+                known = dataclasses.replace(span, start=last) if reverse else dataclasses.replace(span, end=last + "\0")
+            for cell in [*found, *(cell for cell in self.cells if cell in known)]:
+                self._note(cell, found.get(cell))
+            self._lists[span, reverse, limit] = known
+            if (condition := ops.if_digest(**bounds, digest=result.digest)) not in self.conditions:
+                self.conditions.append(condition)
+            return known
