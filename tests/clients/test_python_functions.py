@@ -136,6 +136,49 @@ class PythonFunctions(WithClient):
         self.assertRaises(asyncio.CancelledError, asyncio.run, main())
         self.assertEqual(self.db.get("tasks/a").text, "1")
 
+    def test_a_task_that_is_not_awaited_commits_no_part(self):
+        async def main(has_begun):
+            async def credit(tx):
+                await tx.get("partly/b")
+                tx.put("partly/b", "")
+
+            async def transfer(tx):
+                tx.put("partly/a", "")
+                tasks.append(asyncio.create_task(credit(tx)))
+                if has_begun:
+                    await asyncio.sleep(0)
+
+            tasks = []
+            async with AsyncClient(self.cluster.urls, timeout=60) as db:
+                with self.assertRaisesRegex(RuntimeError, "await all"):
+                    await db.transact(transfer)
+                await asyncio.gather(*tasks, return_exceptions=True)
+
+        for has_begun in False, True:
+            asyncio.run(main(has_begun))
+        self.assertEqual(self.db.count("partly/"), 0)
+
+    def test_a_generator_is_refused(self):
+        def lazy(tx):
+            yield tx.put("lazy", "")
+
+        self.assertRaisesRegex(TypeError, "generator", self.db.transact, lazy)
+        self.assertEqual(list(self.db.transact(lambda tx: (entry.key for entry in tx.list("lazy")))), [])
+
+    def test_stop_iteration_reaches_the_caller(self):
+        self.assertRaises(StopIteration, self.db.transact, lambda tx: next(iter(tx.list("nothing/"))))
+
+    def test_a_longer_list_replaces_the_condition_of_a_shorter_one(self):
+        def pop(tx):
+            for reverse in False, False, True, True:
+                tx.delete(tx.list("pop/", limit=1, reverse=reverse)[0].key)
+
+        proxy = self.proxy(Proxy)
+        self.db.txn(*(ops.put(f"pop/{name}", "") for name in "abcde"))
+        self.enterContext(Client(proxy.url, timeout=60)).transact(pop)
+        self.assertEqual(proxy.requests[-1].body.count(b'"digest"'), 2)
+        self.assertEqual([entry.key for entry in self.db.list("pop/")], ["pop/c"])
+
     def test_a_node_that_cannot_start_says_why(self):
         binary = Path(self.enterContext(tempfile.TemporaryDirectory()), "quoring")
         self.assertRaisesRegex(FileNotFoundError, "PATH", self.enterContext, testing.node(binary))
@@ -188,6 +231,10 @@ class Recipes(WithClient):
             return len(permits.entries)
 
         self.assertEqual(self.at_once(hold, range(4)), [2] * 4)
+
+    def test_semaphores_with_nested_names_share_no_permits(self):
+        with recipes.semaphore(self.db, "outer/inner", 1, ttl=60):
+            self.assertEqual(self.db.count("permits/outer/"), 0)
 
     def test_job_queue(self):
         def pause_too_long(_):

@@ -101,16 +101,27 @@ class Transaction(_Facade[AsyncTransaction]):
     append = _buffering(AsyncTransaction.append)
 
 
+class _Stopped(Exception):
+    """Carries a `StopIteration`, which a coroutine would turn into a `RuntimeError`."""
+
+
 def _transact(inner: AsyncClient | AsyncLock, function: Callable[[Transaction], T], timeout: Duration | None) -> T:
     async def run(tx: AsyncTransaction) -> T:
-        result = function(Transaction(tx))
+        try:
+            result = function(Transaction(tx))
+        except StopIteration as stop:
+            raise _Stopped(stop) from None
         if inspect.iscoroutine(result):
             result.close()
             raise TypeError("transact needs a blocking function; a coroutine needs AsyncClient")
+        if inspect.isasyncgen(result) or (inspect.isgenerator(result) and result.gi_code.co_name != "<genexpr>"):
+            raise TypeError("a generator would run only after its transaction has ended; return a list")
         return result
 
     try:
         return finish(inner.transact(run, timeout=timeout))
+    except _Stopped as stopped:
+        raise stopped.args[0] from None
     finally:
         _uwsgi.let_threads_rest()
 

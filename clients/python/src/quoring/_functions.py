@@ -13,7 +13,7 @@ from typing import TypeVar
 from . import _checks
 from ._connection import is_passing
 from ._reads import Outdated, Reads, Send
-from ._runtime import clock
+from ._runtime import Runtime, clock
 from ._transactions import Transactions
 from ._tx import AsyncTransaction
 from ._values import Duration, Members
@@ -46,7 +46,7 @@ async def transact(data: Transactions, function: Function[T], timeout: Duration 
     while True:
         reads = Reads(send, len(fences()))
         try:
-            return await _run(function, reads, send, fences)
+            return await _run(function, reads, send, fences, connection.runtime)
         except (Outdated, Unavailable) as error:
             if error is late and conflicts:
                 break
@@ -63,7 +63,7 @@ async def transact(data: Transactions, function: Function[T], timeout: Duration 
     raise conflict
 
 
-async def _run(function: Function[T], reads: Reads, send: Send, fences: Fences) -> T:
+async def _run(function: Function[T], reads: Reads, send: Send, fences: Fences, runtime: Runtime) -> T:
     """Runs a function once, and commits. Raises `Outdated` if it must run again."""
     writes = Writes()
 
@@ -84,8 +84,9 @@ async def _run(function: Function[T], reads: Reads, send: Send, fences: Fences) 
             result = await function(AsyncTransaction(reads, writes))
         finally:
             reads.has_ended = True
-        if reads.failure:
-            raise reads.failure
+        # A task that the function has started and forgotten fails the run with its first call.
+        await runtime.sleep(0)
+        reads.check_complete()
     except Exception:
         failure = reads.failure
         if isinstance(failure, Outdated) or (isinstance(failure, QuoringError) and is_passing(failure)):

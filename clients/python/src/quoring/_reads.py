@@ -14,6 +14,7 @@ from .errors import Conflict
 from .ops import Condition, Operation
 
 MAX_RANGES = 100
+_LATE_USE = "this transaction has ended; use it only while its function runs, and await all tasks that use it"
 
 Send = Callable[[Sequence[Condition | Operation]], Awaitable[list[Members]]]
 
@@ -58,25 +59,45 @@ class Span:
             and (self.end is None or cell.row < self.end)
         )
 
+    def covers(self, other: Span) -> bool:
+        return (
+            self.table == other.table
+            and other.prefix.startswith(self.prefix)
+            and self.start <= other.start
+            and (self.end is None or (other.end is not None and other.end <= self.end))
+        )
+
 
 class Reads:
     def __init__(self, send: Send, fences: int) -> None:
         self.cells: dict[Cell, Entry | None] = {}
-        self.conditions: list[Condition] = []
         self.answers = 0
         self.failure: Exception | None = None
         """Why the run cannot commit, even if its function has caught this error."""
         self.has_ended = False
+        self._under_way = 0
+        self._versions: list[Condition] = []
+        self._digests: dict[Span, Condition] = {}
         self._send = send
         self._max_conditions = MAX_TRANSACTION_ITEMS - fences
         self._lists: dict[tuple[Span, bool, int | None], Span] = {}
         """The part of its range that each list has read."""
 
+    @property
+    def conditions(self) -> list[Condition]:
+        return [*self._versions, *self._digests.values()]
+
     def check_running(self) -> None:
         if self.has_ended:
-            raise RuntimeError("this transaction has ended; use it only while its function runs")
+            self.failure = self.failure or RuntimeError(_LATE_USE)
+            raise RuntimeError(_LATE_USE)
         if self.failure:
             raise self.failure
+
+    def check_complete(self) -> None:
+        """A task that still reads may mean to write, so a commit could apply only a part of the function."""
+        if self.failure or self._under_way:
+            raise self.failure or RuntimeError(_LATE_USE)
 
     @contextlib.contextmanager
     def _noting_failure(self) -> Iterator[None]:
@@ -89,7 +110,11 @@ class Reads:
             raise
 
     async def _ask(self, operations: list[Operation]) -> list[Members]:
-        results = await self._send(operations)
+        self._under_way += 1
+        try:
+            results = await self._send(operations)
+        finally:
+            self._under_way -= 1
         # Other tasks of the function may have read or failed meanwhile.
         self.check_running()
         if len(self.conditions) + len(operations) > self._max_conditions:
@@ -98,7 +123,7 @@ class Reads:
         return results
 
     def _knows(self, cell: Cell) -> bool:
-        return cell in self.cells or any(cell in span for span in self._lists.values())
+        return cell in self.cells or any(cell in span for span in self._digests)
 
     def _note(self, cell: Cell, entry: Entry | None) -> None:
         earlier = self.cells.get(cell)
@@ -114,7 +139,7 @@ class Reads:
             for cell, result in zip(unknown, results, strict=True):
                 entry = entry_of(cell.row, result) if result["status"] == 200 else None
                 if not self._knows(cell):
-                    self.conditions.append(_unchanged(cell, entry))
+                    self._versions.append(_unchanged(cell, entry))
                 self._note(cell, entry)
 
     async def scan(self, span: Span, reverse: bool, limit: int | None) -> Span:
@@ -126,8 +151,6 @@ class Reads:
                 return span
             bounds = dataclasses.asdict(span)
             (members,) = await self._ask([ops.list(**bounds, reverse=reverse, limit=limit)])
-            if len(self._lists) == MAX_RANGES:
-                raise ValueError(f"a function may list {MAX_RANGES} ranges")
             result, known = result_of(members), span
             found = {Cell(FLAT_TABLE, entry.key, FLAT_COLUMN): entry for entry in result.entries}
             for row in result.rows:
@@ -137,7 +160,15 @@ class Reads:
                 known = dataclasses.replace(span, start=last) if reverse else dataclasses.replace(span, end=last + "\0")
             for cell in [*found, *(cell for cell in self.cells if cell in known)]:
                 self._note(cell, found.get(cell))
+            self._note_digest(known, ops.if_digest(**bounds, digest=result.digest))
             self._lists[span, reverse, limit] = known
-            if (condition := ops.if_digest(**bounds, digest=result.digest)) not in self.conditions:
-                self.conditions.append(condition)
             return known
+
+    def _note_digest(self, span: Span, digest: Condition) -> None:
+        """A digest stands for the ranges within its own, which would otherwise count again against the limits."""
+        if any(other.covers(span) for other in self._digests):
+            return
+        others = {other: condition for other, condition in self._digests.items() if not span.covers(other)}
+        if len(others) == MAX_RANGES:
+            raise ValueError(f"a function may list {MAX_RANGES} ranges")
+        self._digests = others | {span: digest}

@@ -96,7 +96,7 @@ class AsyncTransaction:
         content_type: str | None = None,
         keep: bool = True,
     ) -> None:
-        """Writes a cell. One that the function has read or written before keeps its TTL and its lease.
+        """Writes a cell. One that the function has read or put before keeps its TTL and its lease.
 
         With `ttl`, `expires_at`, `lease` or `keep=False`, it keeps neither, as after the client's `put`.
         """
