@@ -77,6 +77,26 @@ test("work that is not awaited commits no part of a function", async () => {
   await assert.rejects(tx.get("late/a"), /had ended/);
 });
 
+test("a generator is refused", async () => {
+  async function* lazy(tx) {
+    yield tx.put("lazy", "1");
+  }
+  await assert.rejects(db.transact(lazy), /generator/);
+});
+
+test("an outage reaches the caller, whatever the function makes of it", async () => {
+  const client = connect(url, { fetch: () => Promise.reject(new TypeError("down")) });
+  async function find(tx) {
+    if (!(await tx.get("user").catch(() => null))) throw new Error("no such user");
+  }
+  await assert.rejects(client.transact(find, { timeout: "1s" }), { name: "Unavailable" });
+});
+
+test("a put keeps the TTL of a cell that the function has created and touched", async () => {
+  await db.transact((tx) => [tx.add("touched"), tx.touch("touched", "1h"), tx.put("touched", "3")]);
+  assert.ok((await db.get("touched")).expiresAt);
+});
+
 test("a signal ends a function that hangs, and a function's own conflict is not retried", async () => {
   const hanging = db.transact(() => new Promise(() => {}), { signal: AbortSignal.timeout(1) });
   await Promise.all([assert.rejects(hanging, { name: "TimeoutError" }), new Promise((end) => setTimeout(end, 2))]);

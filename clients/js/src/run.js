@@ -1,6 +1,7 @@
 // One run of a function: the calls of its `tx`, which show the store with the run's own writes on top.
 
 import * as checks from "./checks.js";
+import { isPassing } from "./failures.js";
 import { ops } from "./ops.js";
 import { cellOf, MAX_LIMIT, Range } from "./ranges.js";
 import { idOf, Reads } from "./reads.js";
@@ -41,6 +42,9 @@ export class Run {
     let outcome;
     try {
       const result = await unlessAborted(Promise.resolve(work(this.#calls())), signal);
+      if (Object.prototype.toString.call(result).endsWith("Generator]")) {
+        throw new TypeError("a generator would run only after its transaction has ended; return an array");
+      }
       outcome = { result, writes: [...this.#writes.values()].flat() };
     } catch (error) {
       outcome = { error };
@@ -53,6 +57,8 @@ export class Run {
       await unlessAborted(Promise.all(this.#pending), signal);
       await new Promise((resolve) => setTimeout(resolve));
     }
+    // The function may have taken an outage for a missing key.
+    if (this.#failure && isPassing(this.#failure.error)) return this.#failure;
     return "error" in outcome ? { error: outcome.error } : (this.#failure ?? outcome);
   }
 

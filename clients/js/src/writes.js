@@ -23,8 +23,13 @@ export function keepingLifetime(writes, put, wasRead) {
   const at = writes.map(replaces).lastIndexOf(true);
   if (at >= 0) put.options = writes[at].options;
   else if (wasRead) put.options = { ttl: "keep", lease: "keep" };
-  const touches = (at >= 0 ? writes[at].kind === "put" : wasRead) ? writes.slice(at + 1) : [];
-  return [...followedBy(writes, put), ...touches.filter(({ kind }) => kind === "touch").slice(-1)];
+  let exists = at >= 0 ? writes[at].kind === "put" : wasRead;
+  const touches = [];
+  for (const write of writes.slice(at + 1)) {
+    if (write.kind !== "touch") exists = true;
+    else if (exists) touches.push(write);
+  }
+  return [...followedBy(writes, put), ...touches.slice(-1)];
 }
 
 /** @type {(bytes: Uint8Array | undefined) => bigint | null} */
