@@ -92,7 +92,7 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
         }
         _ => None,
     };
-    let Some(Request { wants, kind, age_ms, is_urgent }) = request else { return propose().await };
+    let Some(Request { wants, kind, age_ms }) = request else { return propose().await };
     let since = arrived.checked_sub(Duration::from_millis(age_ms.unwrap_or(0).into())).unwrap_or(arrived);
     let until = match kind {
         ClaimKind::Passes => deadline,
@@ -126,7 +126,7 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
             }
         }
         check_serves(group, epoch)?;
-        if is_urgent {
+        if age_ms == Some(URGENT_AGE_MS) {
             claim.hasten();
         }
         if is_divisible && claim.is_stuck() {
@@ -145,17 +145,11 @@ struct Request<'p> {
     kind: ClaimKind,
     /// See [`Step::Prepare`].
     age_ms: Option<u32>,
-    is_urgent: bool,
 }
 
 impl<'p> Request<'p> {
     fn passing(rows: Vec<(&'p str, &'p str)>) -> Self {
-        Self {
-            wants: Wants { rows, ..Wants::default() },
-            kind: ClaimKind::Passes,
-            age_ms: None,
-            is_urgent: false,
-        }
+        Self { wants: Wants { rows, ..Wants::default() }, kind: ClaimKind::Passes, age_ms: None }
     }
 
     /// Returns `None` for a step that no lock holds up.
@@ -171,11 +165,12 @@ impl<'p> Request<'p> {
             }
             _ => return None,
         };
-        let parts = extension.parts(group.any_shard().partitioner);
+        let parts =
+            extension.parts(group.any_shard().partitioner).filter(|(_, range, _)| extension.waits_in(range));
         let ranges = parts.map(|(_, range, _)| (range.table.as_str(), range.read_names().clone())).collect();
         let wants =
             Wants { id: Some(*id), rows: rows_of(writes), ranges, is_exclusive: extension.is_exclusive };
-        Some(Self { wants, kind, age_ms, is_urgent: extension.is_urgent || age_ms == Some(URGENT_AGE_MS) })
+        Some(Self { wants, kind, age_ms })
     }
 }
 
@@ -201,7 +196,8 @@ pub(super) async fn read(
         Err(added) => group.locks().before_rows(added.rows()),
     };
     if let Err(AddedQuery::Snapshot(_, extension)) = query.released() {
-        releases.extend(extension.ranges.iter().flat_map(|range| group.locks().before_range(range)));
+        let ranges = extension.ranges.iter().filter(|range| extension.waits_in(range));
+        releases.extend(ranges.flat_map(|range| group.locks().before_range(range)));
     }
     let _wait = (!releases.is_empty()).then(Wait::begin);
     for mut release in releases {

@@ -147,10 +147,13 @@ impl Router {
     ) -> Result<(AnyReply, Option<Covered>), Error> {
         let partitioner = self.require_map()?.partitioner();
         let (first, last) = extension.span(&step, partitioner);
-        let is_repeatable = step.is_repeatable();
+        let (is_repeatable, is_retreat) = (step.is_repeatable(), extension.is_retreat);
         let body = format::encode_plain(&additions::step_proposal(step, extension), &[]).into();
-        let request =
-            if is_repeatable { ShardRequest::Ending(body) } else { ShardRequest::Write(body, false) };
+        let request = if is_repeatable && !is_retreat {
+            ShardRequest::Ending(body)
+        } else {
+            ShardRequest::Write(body, false)
+        };
         self.attempt(ShardRef::Span(first, last), &request, deadline).await?.decode(decode_any_reply)
     }
 

@@ -82,7 +82,7 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
         Box::pin(explain_failures(&call, &ops, &mut outcomes)).await;
     }
     call.audit.set_statuses(changes().map(|index| outcomes[index].status()));
-    budget.memory.respond(&ops, &outcomes)
+    budget.memory.respond(changes().next().is_none(), &outcomes)
 }
 
 /// Adds the cause of an outage to the first operations that it has failed.

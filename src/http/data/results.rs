@@ -116,12 +116,8 @@ impl ResultMemory {
         Ok(())
     }
 
-    /// Returns the response to these operations.
-    pub(super) fn respond<'o>(
-        mut self,
-        ops: impl IntoIterator<Item = &'o Op>,
-        results: &impl Serialize,
-    ) -> Result<Response, Problem> {
-        Text::new(&mut self.memory, ops.into_iter().all(|op| op.kind == OpKind::Get)).into_json(results)
+    /// Returns the response. Only a request without an effect may still be refused for lack of memory.
+    pub(super) fn respond(mut self, may_refuse: bool, results: &impl Serialize) -> Result<Response, Problem> {
+        Text::new(&mut self.memory, may_refuse).into_json(results)
     }
 }

@@ -81,7 +81,8 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let mut memory = ResultMemory::new(&call, txn.then.len())?;
     memory.add_stored(&call, ops.clone(), MAX_TXN_BYTES).await?;
     // Larger lists get their memory in a preview. A transaction that only reads can be refused afterwards.
-    if ops.len() < txn.then.len() && changes().next().is_some() {
+    let (has_lists, has_changes) = (ops.len() < txn.then.len(), changes().next().is_some());
+    if has_lists && has_changes {
         memory.add(MAX_UNPREVIEWED_BYTES)?;
     }
     let folder = folder_of_claim(&call, &txn);
@@ -95,6 +96,8 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let budget = Some(call.gateway.response_memory.clone());
     let mut decision =
         call.transact(ExtendedTransaction { rows, ranges, kept_ttls, claim, memory: budget }).await?;
+    // No preview has reserved memory for the lists of a repeat.
+    let may_refuse = !has_changes || (has_lists && decision.is_repeat);
     let memory_of_lists = decision.memory.take();
     let mut results = results(&txn, &plan, decision)?;
     let (mut cells, mut statuses) = (Vec::new(), Vec::new());
@@ -111,7 +114,7 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     call.audit.set_statuses(statuses);
     // The text of the response takes that memory over.
     drop(memory_of_lists);
-    memory.respond(ops, &Applied { results })
+    memory.respond(may_refuse, &Applied { results })
 }
 
 /// Returns the result of each operation, or the reason why the transaction was not applied.

@@ -48,3 +48,16 @@ async fn events_count_with_their_escapes_and_the_name_of_their_row() {
     server.send("PATCH", &row, &[], Value::from(columns).to_string().as_bytes()).await.ok();
     server.get(&format!("/watch/t?after={before}")).await.problem(410);
 }
+
+#[tokio::test]
+async fn the_lists_of_a_repeat_need_memory() {
+    let server = Server::start().await;
+    server.put("/kv/a", &[1; 60 << 10]).await.ok();
+    let body = br#"{"then": [{"op": "list"}, {"op": "delete", "key": "a"}]}"#;
+    let send = || server.send("POST", "/txn", &[("idempotency-key", "k")], body);
+    let first = send().await.ok().json();
+    let large = server.gateway.response_memory.reserve(usize::MAX >> 16).unwrap();
+    send().await.problem(429);
+    drop(large);
+    assert_eq!(send().await.ok().json(), first);
+}

@@ -1,6 +1,11 @@
 //! Lists and conditions on ranges in `POST /txn`, from socket to model and back.
 
-use quoring_api::format::ClusterVersion;
+use quoring_api::{
+    command,
+    format::ClusterVersion,
+    ids::Position,
+    transaction::{Step, TxnId},
+};
 use serde_json::json;
 
 use super::{
@@ -388,4 +393,48 @@ async fn a_retry_gets_the_first_lists_or_the_first_refusal() {
             server.get("/kv/r/2").await.problem(404);
         }
     }
+}
+
+/// Prepares a put in the name of a gateway that stalls, and returns the step that commits it.
+async fn pending_insert(server: &Server, row: &str) -> Step {
+    let id = TxnId { home: Position(u64::MAX), stamp: 1, nonce: 1 };
+    let value = command::Value { bytes: "v".into(), content_type: None, ttl_ms: None };
+    let action = command::Action::Put { column: "value".into(), value };
+    let op = command::RowOp { table: "kv".into(), action, condition: command::Condition::Always };
+    let prepare =
+        Step::Prepare { id, writes: vec![command::Write { row: row.into(), ops: vec![op] }], age_ms: None };
+    server.model.propose_step(prepare, Default::default(), tokio::time::Instant::now()).await.unwrap();
+    Step::Resolve { id, rows: vec![row.into()], is_committed: true }
+}
+
+#[tokio::test]
+async fn a_cut_list_passes_an_intent_behind_its_last_item() {
+    for server in layouts().await {
+        pending_insert(&server, "r/4").await;
+        assert_eq!(names(&server.listed(&json!({ "prefix": "r/", "limit": 2 })).await), ["r/1", "r/3"]);
+        assert_eq!(
+            names(&server.listed(&json!({ "prefix": "r/", "limit": 1, "reverse": true })).await),
+            ["r/7/é"]
+        );
+        assert!(server.holds(&json!({ "prefix": "r/", "exists": true })).await);
+    }
+}
+
+#[tokio::test]
+async fn a_range_that_waits_for_a_shard_holds_no_later_one_and_reads_those_again() {
+    let server = layouts().await.pop().unwrap();
+    // The transaction waits for this row in the first shard, and has its range in the second and later ones.
+    let (resolve, before) = (pending_insert(&server, "1").await, server.model.proposals());
+    let writer = async {
+        // Three prepares go out at once, and the fourth one waits.
+        while server.model.proposals() < before + 4 {
+            tokio::task::yield_now().await;
+        }
+        server.put("/kv/s", b"v").await.ok();
+        server.model.propose_step(resolve, Default::default(), tokio::time::Instant::now()).await.unwrap();
+    };
+    let reader = server.txn(json!({ "then": [list(&json!({ "from": "r0" })), put("1")] }));
+    let both =
+        tokio::time::timeout(std::time::Duration::from_secs(60), async { tokio::join!(reader, writer) });
+    assert_eq!(names(&both.await.unwrap().0.ok().json()["results"][0]), ["r0", "s", "é"]);
 }

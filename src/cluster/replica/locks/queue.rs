@@ -11,7 +11,6 @@
 use std::{sync::Arc, time::Duration};
 
 use quoring_api::error::Error;
-use quoring_core::shard::intent::TableFilter;
 use tokio::{
     sync::Notify,
     time::{Instant, timeout_at},
@@ -133,15 +132,10 @@ impl<'a> Claim<'a> {
     }
 
     /// Makes the younger transactions in the claim's way overdue, because they may be waiting for its own.
-    /// Every writer of two rows in a range can form such a cycle with that range, and the writer hastens
-    /// nobody. A range therefore also hastens the older transactions that are stuck with a row.
     pub(in crate::cluster::replica) fn hasten(&self) {
         let (Some(own), now) = (self.wants.id, Instant::now()) else { return };
         self.visit_blockers(&mut self.locks.table.lock(), |held| {
-            let is_stuck_writer = held.is_stuck() && held.tables.meets(TableFilter::ALL);
-            if (held.id.stamp > own.stamp && now - held.since >= HASTEN_AFTER)
-                || (is_stuck_writer && !self.wants.ranges.is_empty())
-            {
+            if held.id.stamp > own.stamp && now - held.since >= HASTEN_AFTER {
                 held.overdue_at = held.overdue_at.min(now);
             }
         });

@@ -360,7 +360,15 @@ impl Model {
                 QueryResponse { result: additions::AnyResult::Released(result), as_of },
                 Some(Covered { key_range, version, is_settled }),
             );
-            Ok((is_stale || is_settled).then_some(reply))
+            let locks = || shard::intent::open_transactions(keys, state.shard(group)).unwrap().0;
+            let passes = match &query {
+                Query::Names(scan) => !locks().iter().any(|lock| scan.selects(&lock.row)),
+                Query::Snapshot(writes) => {
+                    !locks().iter().any(|lock| writes.iter().any(|it| it.row == lock.row))
+                }
+                _ => is_settled,
+            };
+            Ok((is_stale || passes).then_some(reply))
         };
         let spare_ms = if let Query::Changes(query) = &query { query.spare_ms } else { None };
         loop {

@@ -34,8 +34,9 @@ pub struct Extension {
     pub found: Found,
     /// Of a `Prepare`: whether it also waits for the range intents that overlap its ranges.
     pub is_exclusive: bool,
-    /// Of a `Prepare`: whether it waits beside others of its transaction.
-    pub is_urgent: bool,
+    /// Of a `Resolve`: whether its attempt will prepare here again. Such a step is sent only once, because a
+    /// late copy would free the new locks.
+    pub is_retreat: bool,
     /// The puts that keep the expiries of their cells: each one's row, and its index in that row's write.
     pub kept_ttls: Vec<(String, u32)>,
 }
@@ -66,6 +67,12 @@ impl Extension {
         ranges.filter_map(move |(index, range)| {
             Some((index, range, self.arc?.intersect(&range.arc(partitioner)?)?))
         })
+    }
+
+    /// Returns whether a range waits for the intents in its names. One that may be cut asks for a preview
+    /// instead, because the intents may lie behind the cut. A stuck producer thus holds up no consumer.
+    pub fn waits_in(&self, range: &Range) -> bool {
+        self.is_previewed || !range.may_be_cut()
     }
 
     /// Gives the puts that keep an expiry the TTLs that their cells have left at the time of the step.

@@ -72,7 +72,7 @@ mod tests {
             hints: Some((GroupId(2), vec![["t", "r", "c"].map(String::from)])),
             found: Found::Failed(3),
             is_exclusive: true,
-            is_urgent: false,
+            is_retreat: false,
             kept_ttls: vec![("r".into(), 4)],
         };
         check(

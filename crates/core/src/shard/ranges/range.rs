@@ -118,6 +118,11 @@ impl Range {
         matches!(self.purpose, Purpose::Digest(_) | Purpose::Exists(false))
     }
 
+    /// Returns whether its transaction may commit although the limit has cut it.
+    pub fn may_be_cut(&self) -> bool {
+        self.limit.is_some() && !self.is_exact()
+    }
+
     /// Returns whether the client gets its rows.
     pub fn is_list(&self) -> bool {
         matches!(self.purpose, Purpose::Headers | Purpose::Values)

@@ -75,8 +75,8 @@ pub(in crate::shard) fn read(
     for (index, range, arc) in extension.parts(shard.partitioner) {
         match walk.part(range, arc, &mut all[index])? {
             End::Read => {}
-            End::Locked => return Ok(None),
-            End::OverBudget => return Ok(Some(Found::Unread(Vec::new()))),
+            End::Locked if extension.waits_in(range) => return Ok(None),
+            End::Locked | End::OverBudget => return Ok(Some(Found::Unread(Vec::new()))),
         }
     }
     Ok(Some(Found::Rows(all)))

@@ -8,8 +8,11 @@
 //! prepares therefore wait several at a time, and are *urgent*: the leaders break a cycle by settling the
 //! younger transaction, as in wound-wait.
 //!
-//! A range over many shards would often form such cycles with others of its kind. It therefore locks
-//! *exclusively*, and waits for its first shard alone, so that equal ranges take turns there.
+//! A range would form such a cycle with every writer of two rows in it, so it always waits in ring order. It
+//! prepares many shards at once without waiting. If one of them is locked, the attempt *retreats*: it frees
+//! the shards behind that one, drops what it has read there, and then waits. For example, shards 1 to 4
+//! answer `Prepared`, `Locked`, `Prepared` and `Prepared`. The attempt frees 3 and 4, waits for 2, and goes
+//! on with 3.
 
 use std::{
     pin::pin,
@@ -50,8 +53,9 @@ use crate::cluster::{
     rpc::shard::{Covered, UNEXPECTED_REPLY},
 };
 
-/// The rounds in which a range over many shards is prepared, after its first shard.
-const WIDE_RANGE_ROUNDS: usize = 4;
+/// The most shards in which a range is prepared at once. A range over more shards locks its first one
+/// exclusively, so that equal ranges take turns. Together they would be too slow to commit.
+const MAX_RANGE_PREPARES: usize = 64;
 
 /// How long an attempt keeps its locks while it waits for the claim of its key, whose shard may be down.
 const CLAIM_PATIENCE: Duration = Duration::from_millis(250);
@@ -60,11 +64,16 @@ const CLAIM_PATIENCE: Duration = Duration::from_millis(250);
 type Answer = (Reply, Found, Option<Covered>);
 
 /// How a `Prepare` meets locks.
-#[derive(Clone, Copy)]
-struct Manner {
-    waits: bool,
-    is_urgent: bool,
-    is_exclusive: bool,
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Manner {
+    /// It does not wait.
+    Tries,
+    Waits,
+    /// It waits beside others of its transaction.
+    Urgent,
+    /// It also waits for other ranges, but only for a while. Its digest has often become outdated by then,
+    /// which a new preview finds out without locking all shards.
+    Exclusive,
 }
 
 /// The reason why an attempt has no decision.
@@ -192,51 +201,85 @@ impl<'a, S: Participants> Attempt<'a, S> {
         rounds: Option<usize>,
     ) -> Result<(), Failure> {
         self.found = preview?;
-        let is_wide = !self.rows.ranges.is_empty() && others.len() > MAX_PARALLEL_SHARDS;
-        let waits = rounds.is_some() || others.len() == 1 || is_wide;
-        let width = match rounds {
-            _ if is_wide => others.len().div_ceil(WIDE_RANGE_ROUNDS).max(MAX_PARALLEL_SHARDS),
-            Some(rounds) => others.len().div_ceil(rounds).max(1),
-            None => MAX_PARALLEL_SHARDS,
-        };
-        let (first, rest) = others.split_at(is_wide.into());
-        for parts in first.chunks(1).chain(rest.chunks(width)) {
-            if !self.found.is_accepted() {
-                break;
-            }
-            let manner = Manner { waits, is_urgent: waits && parts.len() > 1, is_exclusive: is_wide };
+        if !self.rows.ranges.is_empty() {
+            return Box::pin(self.prepare_ranges(others)).await;
+        }
+        let width = rounds.map_or(MAX_PARALLEL_SHARDS, |rounds| others.len().div_ceil(rounds).max(1));
+        for parts in others.chunks(width) {
+            let manner = match rounds {
+                None if others.len() > 1 => Manner::Tries,
+                _ if parts.len() > 1 => Manner::Urgent,
+                _ => Manner::Waits,
+            };
             let replies = join_all(parts.iter().map(|part| self.prepare(part, manner))).await;
-            // Every reply is noted before any failure counts, so that all locks are released.
-            let noted: Vec<_> =
-                parts.iter().zip(replies).map(|(part, reply)| self.note(part, reply)).collect();
-            if self.results.iter().any(is_failed_condition) {
-                self.found = Found::default();
+            if !self.note_all(parts, replies)? {
                 break;
             }
-            noted.into_iter().collect::<Result<(), _>>()?;
         }
         Ok(())
     }
 
-    async fn prepare(
-        &self,
-        part: &Part,
-        Manner { waits, is_urgent, is_exclusive }: Manner,
-    ) -> Result<Answer, Error> {
-        // While a wide range waits for its first shard, its digest often becomes outdated. A new preview
-        // finds that out without locking all shards.
-        let persists = waits && !(is_exclusive && self.covered.is_empty());
-        loop {
-            let mut extension = self.rows.extension(part);
-            let mut age_ms = u32::try_from(self.began.elapsed().as_millis()).unwrap_or(URGENT_AGE_MS);
-            if part.arc.is_some() {
-                (extension.is_urgent, extension.is_exclusive) = (is_urgent, is_exclusive);
-            } else if is_urgent {
-                age_ms = URGENT_AGE_MS;
+    async fn prepare_ranges(&mut self, mut rest: &[Part]) -> Result<(), Failure> {
+        let mut manner = match rest.len() {
+            1 => Manner::Waits,
+            shards if shards >= MAX_RANGE_PREPARES => Manner::Exclusive,
+            _ => Manner::Tries,
+        };
+        let mut width = MAX_RANGE_PREPARES;
+        while !rest.is_empty() && self.found.is_accepted() {
+            let parts = &rest[..if manner == Manner::Tries { width.min(rest.len()) } else { 1 }];
+            let mut replies = join_all(parts.iter().map(|part| self.prepare(part, manner))).await;
+            let is_locked = |reply: &Result<Answer, Error>| matches!(reply, Ok((Reply::Locked, ..)));
+            // After an error, the attempt ends and frees all its shards.
+            let may_retreat = manner == Manner::Tries && replies.iter().all(Result::is_ok);
+            let passed = replies.iter().position(is_locked).filter(|_| may_retreat).unwrap_or(parts.len());
+            let behind = parts[passed..].iter().zip(replies.split_off(passed));
+            let behind: Vec<_> =
+                behind.filter(|(_, reply)| !is_locked(reply)).map(|(part, _)| part).collect();
+            let retreated = self.retreat(&behind).await;
+            if !self.note_all(&parts[..passed], replies)? {
+                break;
             }
-            let (writes, age_ms) = (self.rows.writes[part.rows.clone()].to_vec(), waits.then_some(age_ms));
+            retreated?;
+            // A retreat wastes its prepares, so a busy range takes fewer shards at once.
+            (manner, width) = match manner {
+                Manner::Tries if passed < parts.len() => (Manner::Waits, (width / 4).max(2)),
+                Manner::Tries => (Manner::Tries, (2 * width).min(MAX_RANGE_PREPARES)),
+                _ => (Manner::Tries, width),
+            };
+            rest = &rest[passed..];
+        }
+        Ok(())
+    }
+
+    /// Frees shards that the attempt will prepare again. It fails unless each has confirmed that.
+    async fn retreat(&mut self, parts: &[&Part]) -> Result<(), Failure> {
+        let mut steps = Vec::with_capacity(parts.len());
+        for part in parts {
+            let rows = self.rows.writes[part.rows.clone()].iter().map(|write| write.row.clone()).collect();
+            let mut extension = Extension::default();
+            (extension.arc, extension.is_retreat) = (part.arc, true);
+            steps.push(self.step(Step::Resolve { id: self.id, rows, is_committed: false }, extension));
+        }
+        if join_all(steps).await.iter().all(|reply| matches!(reply, Ok((Reply::Step(StepReply::Done), ..)))) {
+            return Ok(());
+        }
+        parts.iter().for_each(|part| self.note_locked(part));
+        Err(Failure::Conflict)
+    }
+
+    async fn prepare(&self, part: &Part, manner: Manner) -> Result<Answer, Error> {
+        loop {
+            let age_ms =
+                u32::try_from(self.began.elapsed().as_millis()).ok().filter(|_| manner != Manner::Urgent);
+            let age_ms = (manner != Manner::Tries).then_some(age_ms.unwrap_or(URGENT_AGE_MS));
+            let (writes, mut extension) =
+                (self.rows.writes[part.rows.clone()].to_vec(), self.rows.extension(part));
+            extension.is_exclusive = manner == Manner::Exclusive;
             match self.step(Step::Prepare { id: self.id, writes, age_ms }, extension).await? {
-                (Reply::Locked, ..) if persists && Instant::now() < self.deadline => {}
+                (Reply::Locked, ..)
+                    if matches!(manner, Manner::Waits | Manner::Urgent) && Instant::now() < self.deadline => {
+                }
                 reply => return Ok(reply),
             }
         }
@@ -250,6 +293,22 @@ impl<'a, S: Participants> Attempt<'a, S> {
             }
             _ => Err(Error::Unknown(UNEXPECTED_REPLY.into())),
         }
+    }
+
+    /// Takes the replies to some prepares. Returns false if a row's condition has failed.
+    fn note_all(&mut self, parts: &[Part], replies: Vec<Result<Answer, Error>>) -> Result<bool, Failure> {
+        // Every reply is noted before any failure counts, so that all locks are released.
+        let noted: Vec<_> = parts.iter().zip(replies).map(|(part, reply)| self.note(part, reply)).collect();
+        if self.results.iter().any(is_failed_condition) {
+            self.found = Found::default();
+            return Ok(false);
+        }
+        noted.into_iter().collect::<Result<(), _>>().map(|()| true)
+    }
+
+    fn note_locked(&mut self, part: &Part) {
+        self.locked.arcs.extend(part.arc);
+        self.locked.rows.extend(self.rows.writes[part.rows.clone()].iter().map(|write| write.row.clone()));
     }
 
     /// Takes the reply to a `Prepare`.
@@ -279,10 +338,7 @@ impl<'a, S: Participants> Attempt<'a, S> {
             Err(error) => (error.outcome() == Outcome::Unknown, Err(error.into())),
         };
         if may_be_locked {
-            self.locked.arcs.extend(part.arc);
-            self.locked
-                .rows
-                .extend(self.rows.writes[part.rows.clone()].iter().map(|write| write.row.clone()));
+            self.note_locked(part);
         }
         noted
     }
@@ -368,7 +424,10 @@ impl<'a, S: Participants> Attempt<'a, S> {
         home: Option<Covered>,
     ) -> ExtendedDecision {
         self.covered.extend(other_parts.iter().map(|part| covered_by(part, &results, &found)).chain(home));
-        ExtendedDecision::new(results, std::mem::take(&mut self.covered), found)
+        ExtendedDecision {
+            is_repeat: true,
+            ..ExtendedDecision::new(results, std::mem::take(&mut self.covered), found)
+        }
     }
 
     /// Joins the results of the home's rows to those of the others.

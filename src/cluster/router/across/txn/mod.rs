@@ -160,14 +160,19 @@ async fn drive<S: Participants>(
     };
     metrics::counter!(TRANSACTIONS_TOTAL, "outcome" => outcome, "path" => driver.path).increment(1);
 
-    let ExtendedDecision { rows: Decision { results, covered }, found, .. } = result?;
+    let ExtendedDecision { rows: Decision { results, covered }, found, is_repeat, .. } = result?;
     if results.len() != indexes.len() {
         return Err(WriteError::UnexpectedReply);
     }
     let mut results: Vec<_> = indexes.into_iter().zip(results).collect();
     results.sort_unstable_by_key(|(index, _)| *index);
     let results = results.into_iter().map(|(_, result)| result).collect();
-    Ok(ExtendedDecision { rows: Decision { results, covered }, found, memory: driver.previews.memory })
+    Ok(ExtendedDecision {
+        rows: Decision { results, covered },
+        found,
+        is_repeat,
+        memory: driver.previews.memory,
+    })
 }
 
 async fn claimed(claim: &Option<KeyClaim>) -> Result<(), WriteError> {
@@ -188,7 +193,7 @@ impl<S: Participants> Driver<S> {
     /// Previews the ranges if a shard has asked for that. Ranges in several shards also need a preview before
     /// they are locked, or if a limit may cut them.
     async fn preview(&mut self, will_lock: bool) -> Result<Found, Error> {
-        let is_worthwhile = |range: &Range| will_lock || (range.is_list() && range.limit.is_some());
+        let is_worthwhile = |range: &Range| will_lock || range.may_be_cut();
         if self.previews.is_needed || self.rows.ranges.iter().any(is_worthwhile) {
             let parts = self.rows.divide(&self.shards)?;
             if self.previews.is_needed || parts.len() > 1 {

@@ -54,14 +54,17 @@ pub struct ExtendedDecision {
     pub rows: Decision,
     /// The rows of each list, or the reason why the ranges reject the transaction.
     pub found: Found,
-    /// The memory of those rows.
+    /// Whether it is the outcome of an earlier request with the same key.
+    pub(crate) is_repeat: bool,
+    /// The memory of the lists.
     pub(crate) memory: Option<Reservation>,
 }
 
 impl ExtendedDecision {
     /// Joins the results of rows to the outcome of the ranges. Either all rows are applied, or none is.
     pub(super) fn new(results: Vec<WriteResult>, covered: Vec<Covered>, found: Found) -> Self {
-        let mut decision = Self { rows: Decision { results, covered }, found, memory: None };
+        let mut decision =
+            Self { rows: Decision { results, covered }, found, is_repeat: false, memory: None };
         if !decision.is_applied() {
             skip_applied(&mut decision.rows.results);
         }

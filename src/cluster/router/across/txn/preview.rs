@@ -20,7 +20,7 @@ use quoring_api::{
     command::{Query, ScannedRow},
     error::Error,
     ids::{GroupId, KeyRange, Position},
-    names::NameItem,
+    names::{NameItem, NameRange},
 };
 use quoring_core::shard::ranges::{Amount, Found, MAX_RANGE_CELLS, Purpose, Range};
 use tokio::time::Instant;
@@ -91,7 +91,7 @@ impl Previews {
             return Err(unread());
         }
         // A list asks all its shards, unless its limit ends it before.
-        let may_end_early = rows.ranges.iter().any(|range| range.limit.is_some() && !range.is_exact());
+        let may_end_early = rows.ranges.iter().any(Range::may_be_cut);
         let is_needed = |part: &Part| !part.rows.is_empty() || part.key_range.contains(rows.home);
         let others = parts.iter().filter(|part| is_needed(part) && (part.arc.is_none() || may_end_early));
         let targets: Vec<_> = others.map(|part| (part.group, part.key_range)).collect();
@@ -179,17 +179,29 @@ async fn list(
     spare_rows: usize,
     deadline: Instant,
 ) -> Result<Vec<ScannedRow>, Error> {
-    let selection = NameSelection {
-        ranges: names::bounded("", Some(&range.names.from), range.names.to.as_deref()),
+    let select = |names: &NameRange, consistency| NameSelection {
+        ranges: names.intersect(&range.names).into_iter().collect(),
         column: range.column.clone(),
         reverse: range.reverse,
-        values: range.purpose == Purpose::Values,
-        ..NameSelection::all(&range.table, Consistency::Linearizable)
+        values: range.purpose == Purpose::Values && consistency == Consistency::Linearizable,
+        ..NameSelection::all(&range.table, consistency)
     };
-    let (wanted, mut rows, mut amount, mut cursor) =
-        (wanted_rows(range, spare_rows), Vec::new(), Amount::default(), None::<String>);
+    let wanted = wanted_rows(range, spare_rows);
+    // A linearizable list waits for all intents in its bounds. A stale one first tells where the cut is
+    // likely to be, so that the names behind it are read only if they are needed.
+    let mut likely_end = None;
+    if range.may_be_cut() {
+        let items =
+            names::page(shards, &select(&range.names, Consistency::Stale), None, wanted as u32, deadline)
+                .await?
+                .items;
+        likely_end = items.get(wanted - 1).and_then(|last| last.range().into_end(range.reverse));
+    }
+    let (mut rows, mut amount, mut cursor) = (Vec::new(), Amount::default(), None::<String>);
     loop {
-        let known = rows.len();
+        let names =
+            likely_end.as_deref().map(|end| NameRange::beyond(end, !range.reverse)).unwrap_or_default();
+        let (known, selection) = (rows.len(), select(&names, Consistency::Linearizable));
         let page =
             names::page(shards, &selection, cursor.as_deref(), (wanted - known) as u32, deadline).await?;
         for item in page.items {
@@ -197,11 +209,12 @@ async fn list(
             // One cell proves that the range is not empty.
             if matches!(range.purpose, Purpose::Exists(_)) {
                 row.columns.truncate(1);
+                row.too_large = false;
             }
             rows.push(row);
         }
         amount.add_rows(&rows[known..]);
-        cursor = page.next;
+        cursor = page.next.or_else(|| likely_end.take());
         if cursor.is_none() || rows.len() >= wanted || !amount.fits(true) {
             return Ok(rows);
         }
