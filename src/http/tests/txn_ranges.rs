@@ -417,6 +417,11 @@ async fn a_cut_list_passes_an_intent_behind_its_last_item() {
             ["r/7/é"]
         );
         assert!(server.holds(&json!({ "prefix": "r/", "exists": true })).await);
+        // The replica that guesses the cut still has a head that is gone.
+        server.apply(&put("r/2")).await;
+        server.model.lag();
+        server.apply(&delete("r/1")).await;
+        assert_eq!(names(&server.listed(&json!({ "prefix": "r/", "limit": 1 })).await), ["r/2"]);
     }
 }
 

@@ -186,24 +186,26 @@ async fn list(
         values: range.purpose == Purpose::Values && consistency == Consistency::Linearizable,
         ..NameSelection::all(&range.table, consistency)
     };
-    let wanted = wanted_rows(range, spare_rows);
-    // A linearizable list waits for all intents in its bounds. A stale one first tells where the cut is
-    // likely to be, so that the names behind it are read only if they are needed.
-    let mut likely_end = None;
-    if range.may_be_cut() {
-        let items =
-            names::page(shards, &select(&range.names, Consistency::Stale), None, wanted as u32, deadline)
-                .await?
-                .items;
-        likely_end = items.get(wanted - 1).and_then(|last| last.range().into_end(range.reverse));
-    }
+    let (wanted, mut margin) = (wanted_rows(range, spare_rows), 0);
     let (mut rows, mut amount, mut cursor) = (Vec::new(), Amount::default(), None::<String>);
     loop {
+        let (known, missing) = (rows.len(), wanted - rows.len());
+        // A linearizable page waits for all intents in its bounds. A stale one first tells where the cut is
+        // likely to be. It looks further each time that rows have vanished in between.
+        let mut likely_end = None;
+        if range.may_be_cut() {
+            let (stale, guessed) = (select(&range.names, Consistency::Stale), missing + margin);
+            let items = names::page(shards, &stale, cursor.as_deref(), guessed as u32, deadline).await?.items;
+            likely_end = items
+                .last()
+                .filter(|_| items.len() >= missing)
+                .and_then(|last| last.range().into_end(range.reverse));
+            margin = (2 * margin + 1).min(MAX_RANGE_CELLS);
+        }
         let names =
             likely_end.as_deref().map(|end| NameRange::beyond(end, !range.reverse)).unwrap_or_default();
-        let (known, selection) = (rows.len(), select(&names, Consistency::Linearizable));
-        let page =
-            names::page(shards, &selection, cursor.as_deref(), (wanted - known) as u32, deadline).await?;
+        let selection = select(&names, Consistency::Linearizable);
+        let page = names::page(shards, &selection, cursor.as_deref(), missing as u32, deadline).await?;
         for item in page.items {
             let NameItem::Row(mut row) = item else { continue };
             // One cell proves that the range is not empty.
@@ -214,7 +216,7 @@ async fn list(
             rows.push(row);
         }
         amount.add_rows(&rows[known..]);
-        cursor = page.next.or_else(|| likely_end.take());
+        cursor = page.next.or(likely_end);
         if cursor.is_none() || rows.len() >= wanted || !amount.fits(true) {
             return Ok(rows);
         }
