@@ -39,9 +39,9 @@ use crate::{
 /// These rows are removed at the end. The clients use the nodes of --server, or otherwise the nodes of
 /// cluster.toml.
 ///
-/// Further clients run transactions on lists and on bank accounts, which must be strictly serializable.
-/// Others compare watch events with the writes, and update a value under a lock. A workload is skipped if the
-/// cluster version is too low for it.
+/// Further clients run transactions on lists, bank accounts and ranges of rows, which must be strictly
+/// serializable, without phantoms. Others compare watch events with the writes, and update a value under a
+/// lock. A workload is skipped if the cluster version is too low for it.
 ///
 /// No node is disturbed without --faults or --outage. With --faults, one node of cluster.toml fails at a
 /// time, and never a node that a majority needs. The node is brought back afterwards, even after Ctrl-C.

@@ -16,6 +16,7 @@ mod nemesis;
 mod outage;
 mod recorder;
 mod report;
+mod requests;
 mod ruling;
 mod search;
 mod shrink;

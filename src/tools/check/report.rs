@@ -116,7 +116,8 @@ impl FullReport {
         watches: watches::Findings,
         locks: locks::Findings,
     ) -> Self {
-        let named = transactions.anomalies.iter().flat_map(|anomaly| anomaly.transactions.values());
+        let anomalies = transactions.anomalies.iter().chain(&transactions.ranges.anomalies);
+        let named = anomalies.flat_map(|anomaly| anomaly.transactions.values());
         let audited = transactions.wrong_audit.as_ref().map(|audit| audit.returned);
         let ruling = match &transactions.verdict {
             Judgement::Violation => Ruling::Violation,

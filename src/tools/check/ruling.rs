@@ -5,7 +5,7 @@ use std::fmt;
 use quoring_client as client;
 use serde::Serialize;
 
-use super::transactions::{Sender, explain, is_unoffered, status};
+use super::requests::{Sender, explain, is_unoffered, status};
 
 /// The judgement of watches, or of locks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

@@ -4,10 +4,21 @@ use std::{
     cell::Cell,
     fs,
     os::unix::fs::PermissionsExt as _,
-    sync::{Arc, OnceLock},
+    panic::AssertUnwindSafe,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
-use axum::{Router, body::Bytes};
+use axum::{
+    Router,
+    body::Bytes,
+    extract::Request,
+    middleware::{Next, from_fn},
+    response::Response,
+};
+use futures_util::FutureExt as _;
 use http::{HeaderMap, Method, StatusCode, Uri};
 use quoring::tools::check::{Gateway, Ledger, LedgerError};
 use quoring_client::Client;
@@ -112,6 +123,7 @@ async fn faults_spare_the_majority_and_are_undone() {
     let passed = run(&format!("check --duration 1s {server}")).await.exits(0).stdout;
     assert!(passed.starts_with("linearizable: "), "{passed}");
     assert!(passed.contains("\ntransactions are strictly serializable: "), "{passed}");
+    assert!(passed.contains("\nranges are correct: "), "{passed}");
     assert!(
         passed.contains("\nwatches are correct: ") && passed.contains("\nlocks are correct: "),
         "{passed}"
@@ -128,6 +140,11 @@ async fn further_workloads_are_left_out_below_their_version() {
     for subject in ["watches", "locks"] {
         assert!(passed.contains(&format!("\n{subject} were not checked: ")), "{passed}");
     }
+
+    decided(cluster.any().post("/cluster/version", &json!({"version": 5}))).await.is(200);
+    let passed = quoring(cluster.dir.path(), &words(&line)).await.exits(0).stdout;
+    assert!(passed.contains("\ntransactions are strictly serializable: "), "{passed}");
+    assert!(passed.contains("\nranges were not checked: ") && passed.contains("version 12"), "{passed}");
 }
 
 /// How a proxy in front of a node misbehaves.
@@ -136,10 +153,21 @@ enum Proxy {
     /// It answers every read of a single cell with the first value that it has seen.
     Caches,
     RefusesPuts,
-    /// It leaves out the first update of every transaction.
+    /// It leaves out the first update of every transaction. Like an older node, it knows no ranges.
     Halves,
+    /// It leaves out every condition on a range.
+    AdmitsPhantoms,
     /// It leaves out the first event of every poll, and every fence. The others know no watches or leases.
     Forgets,
+}
+
+/// A panic in a proxy ends only one connection, which the check takes for a fault of the network.
+static HAS_PROXY_PANICKED: AtomicBool = AtomicBool::new(false);
+
+async fn note_panic(request: Request, next: Next) -> Result<Response, StatusCode> {
+    let response = AssertUnwindSafe(next.run(request)).catch_unwind().await;
+    HAS_PROXY_PANICKED.fetch_or(response.is_err(), Relaxed);
+    response.map_err(|_| StatusCode::BAD_GATEWAY)
 }
 
 fn without_first_update(body: Bytes) -> Bytes {
@@ -147,6 +175,8 @@ fn without_first_update(body: Bytes) -> Bytes {
     let first = &mut transaction["then"][0];
     if first["op"] == "add" || first["op"] == "append" {
         *first = json!({"op": "get", "table": first["table"], "row": first["row"], "column": "value"});
+    } else if first["op"] == "list" {
+        first["op"] = "unknown".into();
     }
     transaction.to_string().into()
 }
@@ -175,7 +205,10 @@ impl Proxy {
                     (uri.to_string(), without_first(&body, "if", "lock").map_or(body, Bytes::from))
                 }
                 _ if is_new => ("/unknown".to_owned(), body),
-                Proxy::Halves if name == "POST" => (uri.to_string(), without_first_update(body)),
+                Proxy::Halves if uri.path() == "/txn" => (uri.to_string(), without_first_update(body)),
+                Proxy::AdmitsPhantoms => {
+                    (uri.to_string(), without_first(&body, "if", "prefix").map_or(body, Bytes::from))
+                }
                 _ => (uri.to_string(), body),
             };
             let mut call = node.call(name, path).body(body);
@@ -193,7 +226,8 @@ impl Proxy {
         };
         let port = free_port();
         let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
-        tokio::spawn(async move { axum::serve(listener, Router::new().fallback(forward)).await });
+        let routes = Router::new().fallback(forward).layer(from_fn(note_panic));
+        tokio::spawn(async move { axum::serve(listener, routes).await });
         port
     }
 }
@@ -211,7 +245,9 @@ async fn wrong_answers_and_lost_writes_are_found() {
             "check --duration {seconds}s --rows 1 --clients 3 --server 127.0.0.1:{}",
             proxy.start(node).await
         );
-        quoring(dir, &words(&line)).await
+        let output = quoring(dir, &words(&line)).await;
+        assert!(!HAS_PROXY_PANICKED.load(Relaxed), "the proxy has panicked");
+        output
     };
     decided(node.put("/data/quoring-check/mine/value", "mine")).await.is(200);
     check(Proxy::RefusesPuts).await.exits(5).names("no write was acknowledged");
@@ -246,6 +282,22 @@ async fn wrong_answers_and_lost_writes_are_found() {
         let report: Value = fs::read_to_string(dir.join(name)).unwrap().parse().unwrap();
         assert_eq!([&report["verdict"], &report["transactions"]["verdict"]], ["violation"; 2]);
         assert_eq!(report["offending"], json!([]));
+        assert_eq!(report["transactions"]["ranges"]["verdict"], "unchecked");
+        Ok(())
+    })
+    .await;
+
+    eventually("a phantom is noticed", HEAL, async || {
+        let output = check(Proxy::AdmitsPhantoms).await;
+        if !output.stdout.contains("\nranges are NOT CORRECT") || !output.stdout.contains("write skew:") {
+            return Err(format!("{output:?}"));
+        }
+        println!("{}", output.stdout);
+        let name = output.exits(3).stderr.split_whitespace().last().unwrap().to_owned();
+        let report: Value = fs::read_to_string(dir.join(name)).unwrap().parse().unwrap();
+        let found = &report["transactions"];
+        assert_eq!([&report["verdict"], &found["verdict"], &found["ranges"]["verdict"]], ["violation"; 3]);
+        assert!(found["anomalies"] == json!([]) && report["wrong_at"] != 0, "{report}");
         Ok(())
     })
     .await;

@@ -1,7 +1,7 @@
-//! Transfers in a bank and transactions on lists, under faults and across backups. The bank must keep its
-//! total, and the history of the lists must be strictly serializable.
+//! Transfers in a bank and transactions on lists and ranges, under faults and across backups. The bank must
+//! keep its total, and the histories must be strictly serializable.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use quoring::tools::check::{
     Gateway,
@@ -9,6 +9,7 @@ use quoring::tools::check::{
     transactions::{BANK_TOTAL, Judgement, TransactionClients, TransactionWorkload},
 };
 use quoring_client::{Client, Options};
+use serde_json::json;
 
 use super::observers::Observers;
 use crate::{
@@ -27,7 +28,10 @@ const DURING: u64 = 5;
 
 const BACKUPS: usize = 3;
 
-fn servers(cluster: &Cluster) -> Vec<String> {
+/// Acknowledged inserts into ranges, among which a phantom would show.
+const INSERTS: u64 = 80;
+
+pub(super) fn servers(cluster: &Cluster) -> Vec<String> {
     cluster.ports().into_iter().map(|port| format!("{}:{port}", host_of(port))).collect()
 }
 
@@ -56,12 +60,43 @@ fn verify(clients: &TransactionClients) {
     println!("{findings}");
     assert_eq!((&findings.verdict, &findings.warning), (&Judgement::Serializable, &None));
     assert!(findings.transfers > 0 && findings.audits > 0);
+    assert_eq!(json!(findings)["ranges"]["verdict"], "correct");
 }
 
 /// Returns the value of a list or of an account; nothing if it is missing.
 async fn value(node: Http, workload: &TransactionWorkload, name: &str) -> String {
     let read = decided(node.get(format!("/kv/{}", workload.row(name)))).await;
     if read.status == 404 { String::new() } else { read.is(200).text() }
+}
+
+/// Returns a new cluster with the data of a backup.
+pub(super) async fn restored(name: &str, dir: &Workdir, file: &str) -> Cluster {
+    let spec = Spec { nodes: 1, shards: 3, replication: 1, args: &["--restore"], ..Spec::both_roles() };
+    let new = Cluster::unstarted(name, spec).await;
+    new.nodes.iter().for_each(Node::start);
+    eventually("every shard has a leader", HEAL, async || new.check_healthy(&new.status().await?)).await;
+    quoring(dir.path(), &["restore", file, "--server", &servers(&new)[0]]).await.exits(0);
+    new
+}
+
+#[tokio::test]
+async fn racing_inserts_meet_no_phantom() {
+    let mut workload = workload(Cluster::shared().await);
+    // Only the client for ranges runs.
+    (workload.table, workload.clients, workload.interval) = ("phantoms", 0, Duration::from_millis(1));
+    let mut clients = TransactionClients::start(workload);
+    eventually("inserts are acknowledged", HEAL, async || {
+        let ranges = json!(clients.findings())["ranges"].take();
+        if ranges["operations"]["writes"].as_u64() >= Some(INSERTS) {
+            Ok(())
+        } else {
+            Err(ranges.to_string())
+        }
+    })
+    .await;
+    clients.stop().await;
+    let findings = clients.findings();
+    assert_eq!(json!(findings)["ranges"]["verdict"], "correct", "{findings}");
 }
 
 #[tokio::test]
@@ -120,12 +155,7 @@ async fn backups_hold_whole_transactions() {
     drop(old);
 
     for (number, (called, returned)) in requests.into_iter().enumerate() {
-        let spec = Spec { nodes: 1, shards: 3, replication: 1, args: &["--restore"], ..Spec::both_roles() };
-        let new = Cluster::unstarted(&format!("txn-new-{number}"), spec).await;
-        new.nodes.iter().for_each(Node::start);
-        eventually("every shard has a leader", HEAL, async || new.check_healthy(&new.status().await?)).await;
-        quoring(dir.path(), &["restore", &number.to_string(), "--server", &servers(&new)[0]]).await.exits(0);
-
+        let new = restored(&format!("txn-new-{number}"), &dir, &number.to_string()).await;
         let (mut total, mut reads) = (0, Vec::new());
         for account in clients.accounts() {
             total += value(new.any(), &workload, &account).await.parse::<i64>().unwrap();

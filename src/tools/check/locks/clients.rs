@@ -18,8 +18,8 @@ use super::{
 use crate::tools::check::{
     gateway::{found, retry},
     recorder::Counts,
+    requests::TransactionWorkload,
     ruling::Ruling,
-    transactions::TransactionWorkload,
 };
 
 /// Time limit for the last read, and again for the cleanup.

@@ -23,8 +23,8 @@ use tokio_util::sync::CancellationToken;
 use super::judge::{Grant, History, LastRead, Update};
 use crate::tools::check::{
     appends::Ending,
+    requests::{Manner, Sender, TransactionWorkload, status, transaction},
     ruling::{Offer, withheld},
-    transactions::{Manner, Sender, TransactionWorkload, status, transaction},
 };
 
 /// The name of the row with the guarded value.

@@ -7,10 +7,8 @@ use http::{Method, uri::PathAndQuery};
 use quoring_client::{FailedItem, Request};
 use serde_json::{Value, json};
 
-use super::{
-    bank,
-    requests::{Manner, Outcome, Sender, status, transaction},
-};
+use super::bank;
+use crate::tools::check::requests::{Manner, Outcome, Sender, status, transaction};
 
 /// The row whose two columns are always written together.
 const TWINS: &str = "twins";

@@ -12,7 +12,7 @@ use quoring_client as client;
 use serde::Serialize;
 use serde_json::json;
 
-use super::requests::{Manner, Sender, status, transaction};
+use crate::tools::check::requests::{Manner, Sender, status, transaction};
 
 /// Few accounts, so that transfers contend for them.
 const ACCOUNTS: usize = 8;

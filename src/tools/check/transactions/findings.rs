@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::bank::Audit;
+use super::{bank::Audit, ranges::RangeFindings};
 use crate::tools::check::{appends::Anomaly, recorder::Counts};
 
 /// The judgement of transactions.
@@ -48,6 +48,8 @@ pub struct Findings {
     /// The first torn row of a batch, or wrong cause of a 412, as a sentence.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wrong_answer: Option<String>,
+    /// The findings about ranges, which the judgement includes.
+    pub(crate) ranges: RangeFindings,
     /// The first error that neither a fault nor a node explains, such as a proxy's.
     #[serde(skip)]
     pub warning: Option<String>,
@@ -65,6 +67,7 @@ impl fmt::Display for Findings {
         write!(f, "transactions are {word}: {operations}; {transfers} transfers, {audits} audits")?;
         self.anomalies.iter().try_for_each(|anomaly| write!(f, "\n\n{anomaly}"))?;
         self.wrong_answer.iter().try_for_each(|why| write!(f, "\n\n{why}"))?;
-        self.wrong_audit.iter().try_for_each(|audit| write!(f, "\n\n{audit}"))
+        self.wrong_audit.iter().try_for_each(|audit| write!(f, "\n\n{audit}"))?;
+        write!(f, "\n{}", self.ranges)
     }
 }

@@ -6,8 +6,10 @@ use quoring_api::{command::Version, units::format_duration_ms};
 use quoring_client as client;
 use serde_json::json;
 
-use super::requests::{Exchange, Manner, Sender, transaction};
-use crate::tools::check::appends::{Element, Ending, Transaction, parse, text};
+use crate::tools::check::{
+    appends::{Element, Ending, Transaction, parse, text},
+    requests::{Exchange, Manner, Sender, transaction},
+};
 
 /// The number of lists in use at a time: few, so that clients contend for them.
 const OPEN_LISTS: usize = 6;
@@ -148,7 +150,7 @@ impl Lists {
         );
     }
 
-    fn record(
+    pub(super) fn record(
         &self,
         exchange: &Exchange,
         reads: Vec<(String, Vec<Element>)>,

@@ -23,8 +23,8 @@ use super::{
 use crate::tools::check::{
     gateway::{Gateway, found, retry},
     recorder::Counts,
+    requests::{Manner, Sender, TransactionWorkload, transaction},
     ruling::{Offer, Ruling, withheld},
-    transactions::{Manner, Sender, TransactionWorkload, transaction},
 };
 
 /// Time limit for the last read, and again for the cleanup.

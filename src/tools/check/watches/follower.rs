@@ -14,8 +14,8 @@ use super::{
     writers::WATCHED,
 };
 use crate::tools::check::{
+    requests::{Manner, Sender, TransactionWorkload, status},
     streams::{Event, OpenError, Stream},
-    transactions::{Manner, Sender, TransactionWorkload, status},
 };
 
 /// Time limit for `synced` in one stream, so that a silent node does not hold a watcher up.

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::history::{Cell, Data, Write};
 use crate::tools::check::{
     appends::Ending,
-    transactions::{Exchange, Manner, Sender, transaction},
+    requests::{Exchange, Manner, Sender, transaction},
 };
 
 /// The beginning of the names of the watched rows.

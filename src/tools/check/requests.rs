@@ -1,4 +1,5 @@
-//! Sends the requests of the transaction clients, repeats those with a key, and tells how each has ended.
+//! Sends the requests of transaction clients, watchers and lock holders, repeats those with a key, and tells
+//! how each has ended.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -12,7 +13,7 @@ use quoring_client::{self as client, IDEMPOTENCY_KEY, Request, Response};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::tools::check::{
+use super::{
     appends::Ending,
     gateway::Gateway,
     recorder::{Counts, Recorder},
@@ -99,6 +100,17 @@ pub(crate) enum Manner {
     Keyed,
     /// With a key, and again even after an answer. The last answer counts.
     Repeated,
+}
+
+impl Manner {
+    /// Returns one of the manners of a write.
+    pub(super) fn random() -> Self {
+        match rand::random_range(0..8) {
+            0..4 => Self::Unkeyed,
+            4..7 => Self::Keyed,
+            _ => Self::Repeated,
+        }
+    }
 }
 
 /// A request with all its repeats.
@@ -243,7 +255,12 @@ pub(crate) fn is_unoffered(error: &client::Error) -> bool {
 /// Says why such an error means that.
 pub(crate) fn explain(unoffered: &client::Error) -> String {
     match status(unoffered) {
-        404 | 405 => format!("the node at {} is too old for them", unoffered.server().host_port()),
+        404 | 405 => too_old(unoffered),
         _ => unoffered.to_string(),
     }
+}
+
+/// Explains the error of a node that does not know a request.
+pub(super) fn too_old(error: &client::Error) -> String {
+    format!("the node at {} is too old for them", error.server().host_port())
 }
