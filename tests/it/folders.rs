@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{
     cli::down::Local,
-    harness::{Cluster, Event, HEAL, Http, Spec, Stream, decided, eventually},
+    harness::{Cluster, Event, HEAL, Http, Spec, Stream, decided, eventually, names_in, series},
 };
 
 async fn ring(node: Http, key: &str) -> Value {
@@ -38,9 +38,23 @@ async fn a_folder_needs_no_shard_but_its_own() {
         let page = node.get(format!("/kv?{query}")).await.is(200).json();
         assert_eq!((page["keys"].as_array().unwrap().len(), &page["next"]), (10, &Value::Null), "{query}");
     }
+    let list_and_put = |prefix: &str| {
+        let put = json!({"op": "put", "key": "app/0", "value": prefix});
+        node.post("/txn", &json!({"then": [{"op": "list", "prefix": prefix}, put]}))
+    };
+    assert_eq!(names_in(&list_and_put("app/").await.is(200).json()["results"][0]).len(), 10);
     // Without its slash, the prefix also selects `apple`, which may be anywhere.
-    let wider = node.get("/kv?prefix=app&order=name").await;
+    let range = tokio::spawn(list_and_put("app").into_future());
+    let writes = eventually("the wider range is answered", HEAL, async || {
+        node.put("/kv/app/1", "free").await.is(200);
+        if range.is_finished() { Ok(()) } else { Err("it waits".to_owned()) }
+    });
+    let (wider, ()) = tokio::join!(node.get("/kv?prefix=app&order=name").into_future(), writes);
     assert!(matches!(wider.status, 503 | 504), "{}", wider.text());
+    range.await.unwrap().problem(503);
+    node.get("/kv/app/0").await.says("app/");
+    let waits = series(node.get("/metrics"), "quoring_lock_wait_seconds_count").await;
+    assert_eq!(waits, 0, "a writer has waited for the range");
 }
 
 /// Asserts that all ten keys have one value wherever the events have a position. Returns the last value.

@@ -20,6 +20,7 @@ mod history;
 mod limits;
 mod members;
 mod partitioners;
+mod ranges;
 mod recipes;
 mod releases;
 mod rust_client;

@@ -78,12 +78,14 @@ async fn dead_shard_does_not_affect_requests_to_others() {
     let txn =
         |rows: &[String]| node.post("/txn", &json!({"then": rows.iter().map(append).collect::<Vec<_>>()}));
     txn(&rows[..3]).await.is(200);
-    let (partly, list, range) = tokio::join!(
+    let ranged = json!({"then": [{"op": "list", "table": "known"}, append(&rows[0])]});
+    let (ranged, partly, list, range) = tokio::join!(
+        node.post("/txn", &ranged).into_future(),
         txn(&[&rows[..3], &[lost]].concat()).into_future(),
         node.get("/data/known?order=name").into_future(),
         node.delete("/data/known?all=true").into_future(),
     );
-    for refusal in [partly, list, range] {
+    for refusal in [ranged, partly, list, range] {
         refusal.problem(503);
     }
     // The rows in the other shards are unchanged, and free again.

@@ -1,6 +1,7 @@
-//! Histories of concurrent clients under faults, judged by `src/tools/check`.
+//! Histories of concurrent clients under faults, most of them judged by `src/tools/check`.
 
 mod across_restore;
+mod bookings;
 mod observers;
 mod transactions;
 mod under_cuts;

@@ -63,7 +63,19 @@ async fn nothing_newer_is_used_until_the_version_is_raised() {
     let option = json!({ "token_cache_ttl": "1h" });
     assert!(change(&cluster, &option).await.is(409).text().contains("needs cluster version 12"));
     run(&cluster, "settings set token_cache_ttl=1h --dry-run").await.fails(1, &["needs cluster version 12"]);
+    let put = json!({"op": "put", "key": "ranged", "value": "x"});
+    let of_version_12 = [
+        json!({"then": [{"op": "list", "prefix": "older"}]}),
+        json!({"if": [{"prefix": "ranged", "exists": false}], "then": [put]}),
+        json!({"then": [{"op": "put", "key": "ranged", "value": "x", "ttl": "keep"}]}),
+    ];
+    for body in &of_version_12 {
+        assert!(http.post("/txn", body).await.is(409).text().contains("cluster version 12"), "{body}");
+    }
     decided(http.call("POST", VERSION)).await.is(200);
+    for body in &of_version_12 {
+        decided(http.post("/txn", body)).await.is(200);
+    }
     watches::check_served(http, "kv", "older", "value").await;
     change(&cluster, &option).await.is(202);
     change(&cluster, &patch).await.is(202);
