@@ -439,7 +439,7 @@ enum Condition {
     RangeExists(IfRangeExists),
 }
 
-/// The range is as a list has read it. Repeat the list's table and bounds; its other members have no effect.
+/// The range is as a list has read it. Repeat the list's table and bounds; its other fields have no effect.
 #[derive(JsonSchema)]
 struct IfRangeDigest {
     /// The digest in the list's result.
