@@ -11,9 +11,9 @@ use crate::harness::{
 
 /// Returns a key in each shard.
 pub(super) async fn spread(cluster: &Cluster, prefix: &str) -> Vec<String> {
-    let (mut keys, mut names) = (BTreeMap::new(), (0..).map(|n| format!("{prefix}-{n}")));
+    let (mut keys, mut names) = (BTreeMap::new(), (0..1_000).map(|n| format!("{prefix}-{n}")));
     while keys.len() < cluster.spec.shards as usize {
-        let key = names.next().unwrap();
+        let key = names.next().expect("a prefix that is no folder reaches every shard");
         let ring = cluster.any().get(format!("/ring?key={key}")).await.is(200).json();
         keys.entry(ring["shard"].as_u64().unwrap()).or_insert(key);
     }
@@ -367,7 +367,7 @@ async fn one_key_covers_the_whole_transaction() {
 #[tokio::test]
 async fn one_of_the_writers_that_have_read_a_range_wins() {
     let cluster = Cluster::shared().await;
-    let (prefix, keys) = ("txn-range/", spread(cluster, "txn-range/").await);
+    let (prefix, keys) = ("txn-race-for-range-", spread(cluster, "txn-race-for-range").await);
     let list = [json!({"op": "list", "prefix": prefix})];
     let mut condition = [json!({"prefix": prefix, "exists": false})];
     for round in ["first", "second"] {
