@@ -41,6 +41,13 @@ pub fn jump(known: Version, now: Timestamp) -> Result<Version, WrongClock> {
     }
 }
 
+/// Returns the start of a version's epoch if the shard's counter has ever jumped, and otherwise 0.
+pub(crate) fn floor(version: Version) -> Version {
+    /// No counter comes this far by itself, and every jump since the first week of 2026 goes beyond it.
+    const LOWEST_JUMP: Version = 1 << 40;
+    if version < LOWEST_JUMP { 0 } else { version >> COUNTER_BITS << COUNTER_BITS }
+}
+
 /// The longest wait for the clock to pass a known epoch, seconds.
 const MAX_EPOCH_WAIT_SECONDS: u64 = 30;
 

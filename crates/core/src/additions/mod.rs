@@ -43,7 +43,7 @@ use crate::{
         state::{self, Changed},
     },
     shard::{
-        self, AnyShard, Applied, Effect, changes, consul,
+        self, AnyShard, Applied, Effect, changes, consul, etcd,
         leases::{self, Pause, Resume},
         machine::CommandRun,
         query::{Evaluation, Reading},
@@ -89,6 +89,8 @@ pub enum AddedProposal {
     ResumeSources([(KeyRange, Timestamp); 2]),
     /// Works as [`Proposal::Step`], with ranges or kept TTLs.
     Step(Box<(Step, Extension)>),
+    /// Changes an etcd keyspace.
+    Etcd(etcd::Write),
 }
 
 /// The replies that [`Reply`] lacks. An added proposal still refuses by `Reply::Locked` or
@@ -98,6 +100,7 @@ pub enum AddedProposal {
 pub enum AddedReply {
     Consul(consul::Answer),
     Step(StepReply, Found),
+    Etcd(Result<etcd::Answer, etcd::Refusal>),
 }
 
 /// The reads that [`Query`] lacks.
@@ -108,6 +111,10 @@ pub enum AddedQuery {
     Consul(consul::Read),
     /// Works as [`Query::Snapshot`], with ranges.
     Snapshot(Vec<Write>, Box<Extension>),
+    /// Reads an etcd keyspace.
+    Etcd(etcd::Read),
+    /// Lists the etcd keyspaces of a shard.
+    Keyspaces,
 }
 
 /// The results that [`QueryResult`] lacks.
@@ -116,6 +123,8 @@ pub enum AddedQuery {
 pub enum AddedResult {
     Consul(consul::Answer),
     Snapshot(Option<Box<(Snapshot, Found)>>),
+    Etcd(Result<etcd::Answer, etcd::Refusal>),
+    Keyspaces(Vec<etcd::Status>),
 }
 
 /// The entries of the coordinators' log that [`Command`] lacks.
@@ -143,7 +152,7 @@ impl AddedProposal {
             Self::Revise | Self::Subscribe { .. } | Self::Pause(_) => ClusterVersion::REVISED_RULES,
             Self::Consul(write) => write.change.since(),
             Self::Resume(_) | Self::ResumeSources(_) => ClusterVersion::SERVED_TIME,
-            Self::Step(_) => ClusterVersion::OPTIONS,
+            Self::Step(_) | Self::Etcd(_) => ClusterVersion::OPTIONS,
         }
     }
 
@@ -154,6 +163,7 @@ impl AddedProposal {
             | Self::Subscribe { .. }
             | Self::Pause(_)
             | Self::Consul(_)
+            | Self::Etcd(_)
             | Self::Resume(_)
             | Self::ResumeSources(_) => Vec::new(),
             Self::Step(step) => match &step.0 {
@@ -173,6 +183,7 @@ impl AddedProposal {
             | Self::Resume(_)
             | Self::ResumeSources(_) => Ok(false),
             Self::Consul(write) => consul::grows(view, shard, write, now),
+            Self::Etcd(write) => Ok(write.change.grows()),
             Self::Step(step) => shard::txn::grows(view, shard, &step.0),
         }
     }
@@ -183,14 +194,14 @@ impl AddedQuery {
     pub fn since(&self) -> ClusterVersion {
         match self {
             Self::Consul(read) => read.question.since(),
-            Self::Snapshot(..) => ClusterVersion::OPTIONS,
+            Self::Snapshot(..) | Self::Etcd(_) | Self::Keyspaces => ClusterVersion::OPTIONS,
         }
     }
 
     /// Returns the rows whose intents a linearizable read must not pass.
     pub fn rows(&self) -> Vec<&str> {
         match self {
-            Self::Consul(_) => Vec::new(),
+            Self::Consul(_) | Self::Etcd(_) | Self::Keyspaces => Vec::new(),
             Self::Snapshot(writes, _) => rows_of(writes),
         }
     }
@@ -242,7 +253,7 @@ fn apply_added(
     proposal: AddedProposal,
     stamp: EntryTime,
 ) -> Result<(AnyReply, Vec<Effect>), Fatal> {
-    if !matches!(proposal, AddedProposal::Consul(_) | AddedProposal::Step(_)) {
+    if !matches!(proposal, AddedProposal::Consul(_) | AddedProposal::Step(_) | AddedProposal::Etcd(_)) {
         run.finish(state);
     }
     let (shard, done) = (run.shard(), |()| Reply::Done(Vec::new()));
@@ -271,6 +282,10 @@ fn apply_added(
                 }
                 return Ok((Extended::Added(AddedReply::Consul(answer)), Vec::new()));
             }
+            None => Reply::WrongShard,
+        },
+        AddedProposal::Etcd(write) => match run.apply_etcd(state, &write, stamp)? {
+            Some(answer) => return Ok((Extended::Added(AddedReply::Etcd(answer)), Vec::new())),
             None => Reply::WrongShard,
         },
         AddedProposal::Step(step) => {
@@ -342,12 +357,26 @@ pub fn read(
             }))
         }
         Extended::Added(AddedQuery::Consul(read)) => {
-            Ok(consul::answer(view, shard, read)?.map(|(answer, version)| {
-                let result = Extended::Added(AddedResult::Consul(answer));
-                AnyReading { result, needs_time_commit: false, version, is_settled: true }
-            }))
+            Ok(settled(consul::answer(view, shard, read)?, AddedResult::Consul))
+        }
+        Extended::Added(AddedQuery::Etcd(read)) => {
+            Ok(settled(etcd::answer(view, shard, read)?, AddedResult::Etcd))
+        }
+        Extended::Added(AddedQuery::Keyspaces) => {
+            Ok(settled(etcd::in_arc(view, shard, key_range)?, AddedResult::Keyspaces))
         }
     }
+}
+
+/// Returns the reading of an answer that depends on neither intents nor the clock.
+fn settled<T>(answer: Option<(T, Version)>, wrap: fn(T) -> AddedResult) -> Option<AnyReading> {
+    let (answer, version) = answer?;
+    Some(AnyReading {
+        result: Extended::Added(wrap(answer)),
+        needs_time_commit: false,
+        version,
+        is_settled: true,
+    })
 }
 
 #[cfg(test)]

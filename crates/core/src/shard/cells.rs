@@ -47,7 +47,7 @@ impl<S: State + ?Sized> Cells<'_, S> {
             self.state.put(keys::expiry(expires_at, position, &key), Bytes::new());
             self.meta.add_expiry_entry(expires_at, position);
         }
-        if self.meta.txn_and_index.index != Index::Off {
+        if self.meta.txn_and_index.index != Index::Off && keys::is_indexed(&key) {
             let without_value = encoded.slice(..encoded.len() - value.len());
             self.state.put(keys::name_of_cell(self.group, &key)?, without_value);
         }
@@ -60,7 +60,7 @@ impl<S: State + ?Sized> Cells<'_, S> {
 
     /// Removes a cell, which must have no entry in the expiry index.
     pub(super) fn remove(&mut self, key: Vec<u8>) -> Result<(), Fatal> {
-        if self.meta.txn_and_index.index != Index::Off {
+        if self.meta.txn_and_index.index != Index::Off && keys::is_indexed(&key) {
             self.state.delete(keys::name_of_cell(self.group, &key)?);
         }
         self.state.delete(key);

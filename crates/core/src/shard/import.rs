@@ -15,7 +15,7 @@ use super::{
     AnyShard,
     cell::{self, Header},
     cells::Cells,
-    changes, dedup,
+    changes, dedup, etcd,
     intent::{self, Intent},
     keys::{self, Kind},
     meta::Meta,
@@ -190,7 +190,7 @@ pub(super) fn apply_import(
     match import {
         // JSON numbers are exact below this.
         Import::Seal(version) if *version < 1 << f64::MANTISSA_DIGITS => {
-            meta.version = meta.version.max(*version)
+            etcd::jump_to(state, shard, &mut meta, *version)?
         }
         Import::Cells(chunk) if meta.version == 0 => {
             let read = |(key, value): (Bytes, Bytes)| {

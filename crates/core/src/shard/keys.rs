@@ -363,6 +363,26 @@ pub fn is_of_leases(key: &[u8]) -> bool {
     key.starts_with(&[CELL, END[0], END[1]])
 }
 
+/// The beginning of the rows of [keyspaces](super::etcd).
+pub(super) const KEYSPACE_ROWS: &str = "etcd:";
+/// The column of a keyspace's head.
+pub(super) const KEYSPACE_HEAD: u8 = b'M';
+
+/// Returns the row and the first letter of the column, if a key is that of a keyspace's cell.
+pub(super) fn keyspace_cell(key: &[u8]) -> Option<(&str, u8)> {
+    let names = key.strip_prefix(&[CELL, END[0], END[1]])?.get(8..)?;
+    match names.starts_with(KEYSPACE_ROWS.as_bytes()).then(|| unescape(names))?? {
+        (Cow::Borrowed(row), [letter @ b'A'..=b'Z', ..]) => Some((row, *letter)),
+        _ => None,
+    }
+}
+
+/// Returns whether the name index has the cell with this key. Of a keyspace it has only the head, because
+/// nobody lists the other cells by name.
+pub(super) fn is_indexed(key: &[u8]) -> bool {
+    keyspace_cell(key).is_none_or(|(_, letter)| letter == KEYSPACE_HEAD)
+}
+
 /// Returns whether a key is removed soon after it was written, in the ordinary course of things. The pending
 /// index does not count, because ranges scan it, and so need its removed entries to be compacted.
 pub fn is_short_lived(key: &[u8]) -> bool {

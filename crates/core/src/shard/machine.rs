@@ -41,7 +41,7 @@ use super::{
     changes::{self, Origin, Recorder},
     consul, dedup,
     draft::{Drafter, holds},
-    keys, leases,
+    etcd, keys, leases,
     meta::{Meta, shortens},
     ranges::{Extension, Found},
     reclaim,
@@ -205,6 +205,20 @@ impl CommandRun {
     ) -> Result<Option<consul::Answer>, Fatal> {
         let mut meta = self.meta.map_or_else(|| Meta::read(state, self.shard), Ok)?;
         let answer = consul::apply(state, (self.shard, &mut meta, &mut self.recorder), write, stamp)?;
+        self.meta = Some(meta);
+        Ok(answer)
+    }
+
+    /// Applies the next write to an etcd keyspace; `None` if the shard does not serve that keyspace.
+    pub(crate) fn apply_etcd(
+        &mut self,
+        state: &mut dyn State,
+        write: &etcd::Write,
+        stamp: EntryTime,
+    ) -> Result<Option<Result<etcd::Answer, etcd::Refusal>>, Fatal> {
+        let mut meta = self.meta.map_or_else(|| Meta::read(state, self.shard), Ok)?;
+        meta.advance(stamp);
+        let answer = etcd::apply(state, self.shard, &mut meta, write)?;
         self.meta = Some(meta);
         Ok(answer)
     }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     AnyShard,
     changes::{self, History},
-    dedup,
+    dedup, etcd,
     import::{Export, Kept, put_pair, take_pair},
     keys::{self, Kind},
     leases,
@@ -202,7 +202,8 @@ pub fn apply(
             if version > meta.version {
                 changes::end_all(state, shard.group, &mut meta)?;
             }
-            (meta.frozen, meta.version) = (None, meta.version.max(version));
+            etcd::jump_to(state, shard, &mut meta, version)?;
+            meta.frozen = None;
         }
         MergeStep::Inherit { time_ms, reclaim_held_ms } if meta.is_blank() => {
             meta.last_time = meta.last_time.max(Timestamp(time_ms));

@@ -10,6 +10,7 @@ pub mod cell;
 pub mod changes;
 pub mod consul;
 pub mod digest;
+pub mod etcd;
 pub mod growth;
 pub mod import;
 pub mod intent;

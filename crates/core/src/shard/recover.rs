@@ -3,7 +3,7 @@
 use quoring_api::{command::Version, ids::KeyRange};
 
 use super::{
-    AnyShard, changes,
+    AnyShard, changes, etcd,
     meta::Meta,
     view::{Fatal, State},
 };
@@ -17,10 +17,10 @@ pub fn recover(
 ) -> Result<Option<KeyRange>, Fatal> {
     let shard = shard.into();
     let mut meta = Meta::read(state, shard)?;
-    meta.version = meta.version.max(version);
     if meta.key_range.is_none_or(|own| own != most && own.covers(&most)) {
         meta.narrow(state, shard, most)?;
     }
+    etcd::jump_to(state, shard, &mut meta, version)?;
     // Watchers may have seen changes that are lost.
     changes::end_all(state, shard.group, &mut meta)?;
     meta.write(state, shard);

@@ -12,7 +12,7 @@
 //! ```
 //!
 //! The column alone says what a cell is, because an application's row may have any name. Capital
-//! letters belong to [Consul datacenters](crate::shard::consul).
+//! letters belong to [Consul datacenters](crate::shard::consul) and [etcd keyspaces](crate::shard::etcd).
 
 use xxhash_rust::xxh3::xxh3_128;
 

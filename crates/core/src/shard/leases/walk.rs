@@ -1,5 +1,5 @@
-//! Walks the cells of leases and locks. The hidden table also has the cells of Consul datacenters, which may
-//! be millions, so every walk seeks past them.
+//! Walks the cells of leases and locks. The hidden table also has the cells of Consul datacenters and etcd
+//! keyspaces, which may be millions, so every walk seeks past them.
 
 use std::ops::ControlFlow;
 

@@ -148,8 +148,10 @@ impl Step {
                 if !self.admit(key, bytes) {
                     return Ok(ControlFlow::Break(()));
                 }
-                let entry = cell::encode(&cell::read(bytes)?.0, &[]);
-                self.changes.push((keys::name_of_cell(shard.group, key)?, Some(entry)));
+                if keys::is_indexed(key) {
+                    let entry = cell::encode(&cell::read(bytes)?.0, &[]);
+                    self.changes.push((keys::name_of_cell(shard.group, key)?, Some(entry)));
+                }
                 Ok(ControlFlow::Continue(()))
             })?;
             from = keys::after_table(&table);

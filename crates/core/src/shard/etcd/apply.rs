@@ -1,0 +1,160 @@
+//! The way of a request into a shard: it is checked against the shard's arc, drafted, and applied.
+
+use quoring_api::command::{MAX_READ_BYTES, Version};
+
+use super::{
+    answer::{Answer, Limit, MAX_SHARD_KEYSPACES, Phase, Refusal, Revision, Stop, require},
+    draft::{Draft, MAX_ETCD_WRITE_WORK},
+    layout::{self, Head, Kind, Row},
+    request::{Change, Question, Read, Write},
+    survey,
+};
+use crate::{
+    shard::{
+        AnyShard,
+        cells::Cells,
+        meta::Meta,
+        view::{Fatal, State, View, Writes},
+    },
+    version_epoch,
+};
+
+/// The work that a read may do beyond that of a write, for each key of its keyspace. One range always fits.
+const READ_WORK_PER_KEY: u64 = 10;
+
+type Reply = Result<Answer, Refusal>;
+
+/// Begins a request; `None` if the shard does not serve its keyspace.
+fn begin<'a>(
+    view: &'a dyn View,
+    row: &'a Row,
+    meta: &Meta,
+    room_bytes: usize,
+) -> Result<Option<Draft<'a>>, Fatal> {
+    if !meta.owns(row.position) || meta.frozen.is_some() {
+        return Ok(None);
+    }
+    let head = match view.get(&row.cell(Kind::Head).0)? {
+        Some(encoded) => layout::decode_cell(&encoded)?,
+        None => Head::new(version_epoch::floor(meta.version) as Revision),
+    };
+    Ok(Some(Draft::new(view, row, meta, head, room_bytes.min(MAX_READ_BYTES))))
+}
+
+/// Applies a write; `None` if the shard does not serve its keyspace.
+pub(in crate::shard) fn apply(
+    state: &mut dyn State,
+    shard: AnyShard,
+    meta: &mut Meta,
+    write: &Write,
+) -> Result<Option<Reply>, Fatal> {
+    let row = Row::new(shard, &write.keyspace);
+    let Some(draft) = begin(&*state, &row, meta, write.room_bytes)? else { return Ok(None) };
+    let (answer, Writes(writes)) = match Stop::separate(draft.write(shard, meta, write))? {
+        Ok(done) => done,
+        Err(refusal) => return Ok(Some(Err(refusal))),
+    };
+    meta.version += Version::from(!writes.is_empty());
+    let mut cells = Cells { state, meta, group: shard.group };
+    for (key, new) in writes {
+        // No other cell has a TTL, so no other needs to be read.
+        let is_timer = key.get(row.start.len()) == Some(&(Kind::Timer as u8));
+        match new {
+            new if is_timer => cells.replace(row.position, key, new)?,
+            Some(new) => cells.store(row.position, key, new)?,
+            None => cells.remove(key)?,
+        }
+    }
+    Ok(Some(Ok(answer)))
+}
+
+/// Answers a read, with the shard's version counter; `None` if the shard does not serve its keyspace.
+pub(crate) fn answer(
+    view: &dyn View,
+    shard: AnyShard,
+    read: &Read,
+) -> Result<Option<(Reply, Version)>, Fatal> {
+    let (meta, row) = (Meta::read(view, shard)?, Row::new(shard, &read.keyspace));
+    let Some(draft) = begin(view, &row, &meta, read.room_bytes)? else { return Ok(None) };
+    Ok(Some((Stop::separate(draft.read(read))?, meta.version)))
+}
+
+impl Draft<'_> {
+    fn read(mut self, Read { keyspace, question, .. }: &Read) -> Result<Answer, Stop> {
+        if *question != Question::Status {
+            self.head.phase.admit()?;
+        }
+        self.work_left.set(MAX_ETCD_WRITE_WORK + self.head.names * READ_WORK_PER_KEY);
+        match question {
+            Question::Txn(txn) => self.transact(txn),
+            Question::Values(places) => self.values(places).map(Answer::Values),
+            Question::History(history) => self.history(history).map(Answer::History),
+            Question::Lease { id, wants_keys } => self.lease(*id, *wants_keys),
+            Question::Leases => {
+                Ok(Answer::Leases(self.revision(), self.lease_records()?.iter().map(|it| it.id).collect()))
+            }
+            Question::Status => Ok(Answer::Status(self.head.status(keyspace))),
+        }
+    }
+
+    fn write(mut self, shard: AnyShard, meta: &Meta, write: &Write) -> Result<(Answer, Writes), Stop> {
+        // The cells of a keyspace are recognized by their row, so this check does not rely on the gateway.
+        require(layout::is_name(&write.keyspace), Refusal::Removed)?;
+        let before = self.head.clone();
+        let answer = self.carry_out(write)?;
+        self.head.revision = self.revision();
+        self.head.writes += u64::from(self.changes > 0);
+        if self.head != before {
+            if self.head.phase == Phase::Unused {
+                self.head.phase = Phase::Open;
+            }
+            if self.head.phase != before.phase && matches!(before.phase, Phase::Unused | Phase::Removed) {
+                self.make_room(shard, meta)?;
+            }
+            self.put_bytes(self.row.cell(Kind::Head), &layout::encode(&self.head), None);
+        }
+        Ok((answer, self.cells.into_writes()))
+    }
+
+    fn carry_out(&mut self, Write { keyspace, change, .. }: &Write) -> Result<Answer, Stop> {
+        use Change::{Compact, Expire, Grant, Load, Renew, Revoke, Txn};
+        let is_of_client =
+            matches!(change, Txn(_) | Compact(_) | Grant { .. } | Renew(_) | Revoke(_) | Expire(_));
+        if is_of_client {
+            self.head.phase.admit()?;
+        }
+        match change {
+            Txn(txn) => return self.transact(txn),
+            Grant { id, ttl } => return self.grant(*id, *ttl),
+            Renew(id) => return self.renew(*id),
+            Compact(revision) => self.compact(*revision),
+            Revoke(id) => self.revoke(*id),
+            Expire(id) => self.expire(*id),
+            Load { id, leases, entries } => self.load(*id, leases, entries),
+            Change::Sweep => self.sweep(),
+            Change::Configure { quota_bytes, min_revision } => self.configure(*quota_bytes, *min_revision),
+            Change::Remove if self.head.phase == Phase::Removed => Ok(()),
+            Change::Remove => self.empty(Phase::Removed, 0),
+            Change::BeginRestore { id, revision, quota_bytes } => {
+                self.begin_restore(*id, *revision, *quota_bytes)
+            }
+            Change::FinishRestore { id } => self.finish_restore(*id),
+        }?;
+        let is_brief = is_of_client || matches!(change, Load { .. });
+        Ok(if is_brief { Answer::Done(self.revision()) } else { Answer::Status(self.head.status(keyspace)) })
+    }
+
+    /// Admits a further keyspace to the shard, which may forget the one that was removed longest ago.
+    fn make_room(&mut self, shard: AnyShard, meta: &Meta) -> Result<(), Stop> {
+        let (removed, live): (Vec<_>, Vec<_>) = survey::heads(&self.cells, shard, meta)?
+            .into_iter()
+            .partition(|(.., head)| head.phase == Phase::Removed && head.emptied_to.is_none());
+        require(live.len() < MAX_SHARD_KEYSPACES, Refusal::Exceeds(Limit::Keyspaces))?;
+        if removed.len() >= MAX_SHARD_KEYSPACES
+            && let Some((name, ..)) = removed.iter().min_by_key(|(_, version, _)| version)
+        {
+            self.remove(Row::new(shard, name).cell(Kind::Head));
+        }
+        Ok(())
+    }
+}

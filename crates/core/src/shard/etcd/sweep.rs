@@ -1,0 +1,110 @@
+//! Compaction, and the *sweep* that frees its space by many small log entries. A compaction filter of RocksDB
+//! would need no entries, but would make the replicas differ.
+
+use std::ops::ControlFlow::{Break, Continue};
+
+use bytes::Bytes;
+use quoring_api::command::Timestamp;
+
+use super::{
+    answer::{Place, Refusal, Revision, Stop, require},
+    draft::Draft,
+    layout::{self, CellKey, Kind, Logged},
+};
+
+/// The changes or cells that one entry of a sweep removes.
+const SWEEP_STEP_CHANGES: usize = 1_024;
+/// The bytes after which an entry that empties a keyspace ends.
+const SWEEP_STEP_BYTES: usize = 4 << 20;
+/// The time from a compaction to its sweep, in milliseconds. Watches and responses that are only a moment
+/// behind still find their history.
+const SWEEP_DELAY_MS: u64 = 1_000;
+
+impl Draft<'_> {
+    pub(super) fn compact(&mut self, revision: Revision) -> Result<(), Stop> {
+        require(revision > self.head.compacted, Refusal::Compacted(self.head.compacted))?;
+        require(revision <= self.head.revision, Refusal::FutureRevision)?;
+        self.head.compacted = revision;
+        self.head.sweep_at.get_or_insert(Timestamp(self.now.0.saturating_add(SWEEP_DELAY_MS)));
+        Ok(())
+    }
+
+    pub(super) fn sweep(&mut self) -> Result<(), Stop> {
+        match self.head.emptied_to.take() {
+            Some(column) => self.remove_cells(&column),
+            None if self.head.sweep_at.is_some() => self.remove_history(),
+            None => Ok(()),
+        }
+    }
+
+    fn remove_history(&mut self) -> Result<(), Stop> {
+        let compacted = self.head.compacted;
+        let changes = self.changes_between(self.head.swept_to, compacted, SWEEP_STEP_CHANGES)?;
+        changes.iter().try_for_each(|change| self.remove_change(change))?;
+        if changes.len() < SWEEP_STEP_CHANGES {
+            // The changes of the compacted revision stay for watches, but the quota forgets what they have
+            // replaced. A full keyspace could otherwise delete all its keys, compact, and still be full.
+            let kept = self.changes_between((compacted, 0), compacted + 1, usize::MAX)?;
+            kept.iter().for_each(|change| self.credit(change));
+            (self.head.credited_to, self.head.sweep_at) = (compacted, None);
+        }
+        Ok(())
+    }
+
+    fn changes_between(&self, first: Place, end: Revision, most: usize) -> Result<Vec<Logged>, Stop> {
+        let [from, to] = [first, (end, 0)].map(|place| self.row.cell(Kind::Change).place(place));
+        let mut changes = Vec::new();
+        self.scan(from, to, &mut |_, encoded| {
+            changes.push(layout::decode_cell(encoded)?);
+            Ok(if changes.len() < most { Continue(()) } else { Break(()) })
+        })?;
+        Ok(changes)
+    }
+
+    /// Takes the record that a change has replaced off the size, once.
+    fn credit(&mut self, (key, new, old): &Logged) {
+        if let Some(old) = old.filter(|_| new.place.0 > self.head.credited_to) {
+            self.head.size_bytes = self.head.size_bytes.saturating_sub(layout::quota_bytes(key, &old));
+        }
+    }
+
+    fn remove_change(&mut self, change @ (key, new, old): &Logged) -> Result<(), Stop> {
+        let (row, (revision, number)) = (self.row, new.place);
+        self.credit(change);
+        self.remove(row.cell(Kind::Change).place(new.place));
+        if let Some(old) = old {
+            self.remove(row.replaced(key, old.place));
+            if old.value_bytes > 0 {
+                self.remove(row.cell(Kind::Value).place(old.place));
+            }
+        }
+        // A tombstone that was replaced goes with the change that has replaced it.
+        if !new.is_live() && self.newest(key)? == Some(*new) {
+            self.remove(row.cell(Kind::Newest).key(key));
+            self.head.names = self.head.names.saturating_sub(1);
+        }
+        self.head.swept_to = (revision, number + 1);
+        self.head.whole_from = self.head.whole_from.max(revision + 1);
+        Ok(())
+    }
+
+    /// Removes the cells from a column on, except for the head.
+    fn remove_cells(&mut self, first: &[u8]) -> Result<(), Stop> {
+        let row = self.row;
+        let cell = |column: &[u8]| CellKey([&row.start[..], column].concat());
+        let (mut found, mut bytes, mut next) = (Vec::new(), 0, None);
+        self.scan(cell(first), row.cell(Kind::Value).end(), &mut |column, encoded| {
+            if found.len() >= SWEEP_STEP_CHANGES || bytes >= SWEEP_STEP_BYTES {
+                next = Some(Bytes::copy_from_slice(column));
+                return Ok(Break(()));
+            }
+            found.extend((column != [Kind::Head as u8]).then(|| cell(column)));
+            bytes += encoded.len();
+            Ok(Continue(()))
+        })?;
+        found.into_iter().for_each(|key| self.remove(key));
+        self.head.sweep_at.take_if(|_| next.is_none());
+        self.head.emptied_to = next;
+        Ok(())
+    }
+}

@@ -1,0 +1,187 @@
+//! The fixed bytes of a keyspace's requests, answers and cells. Postcard doubles a signed number.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quoring_api::{command::Timestamp, ids::GroupId, partitioner::AnyPartitioner};
+
+use super::{
+    layout::{self, Head, Row},
+    *,
+};
+use crate::{
+    additions::{AddedQuery, AddedReply, AddedResult},
+    fixed_bytes::{check, check_message, check_variants},
+    shard::{AnyShard, cell, meta::Meta, view::Overlay},
+};
+
+const SPAN: &str = "01 'a' 01 'b'";
+const ENTRY: &str = "01 'k' | 0a 01 04 06 08 07 | 01 01 'v'";
+
+fn span() -> Span {
+    Span::new("a", "b")
+}
+
+fn entry() -> Entry {
+    let record = Record { place: (5, 1), create_revision: 2, version: 3, lease: 4, value_bytes: 7 };
+    Entry { key: "k".into(), record, value: Some("v".into()) }
+}
+
+fn head() -> Head {
+    Head {
+        phase: Phase::Open,
+        revision: 16,
+        compacted: 17,
+        whole_from: 18,
+        size_bytes: 2,
+        admitted_bytes: 3,
+        quota_bytes: 4,
+        keys: 5,
+        names: 6,
+        leases: 7,
+        writes: 8,
+        sweep_at: Some(Timestamp(9)),
+        swept_to: (19, 10),
+        credited_to: 20,
+        emptied_to: Some("N".into()),
+        restore: 11,
+    }
+}
+
+#[test]
+fn transactions_have_fixed_bytes() {
+    let range = Range {
+        span: span(),
+        revision: 1,
+        limit: 2,
+        sort_by: SortBy::ModRevision,
+        is_descending: true,
+        mod_revisions: (3, 4),
+        create_revisions: (5, 6),
+        counted: Some(("c".into(), 7)),
+        ..Range::default()
+    };
+    let put = Put { key: "k".into(), value: "v".into(), lease: -1, wants_previous: true, ..Put::default() };
+    let compare = vec![(span(), Relation::Less, Operand::Version(3))];
+    let txn = Txn::new(compare, vec![Op::Txn(Txn::default())], Vec::new());
+    check_variants(&[
+        (Op::Range(range), &*format!("00 | {SPAN} | 02 04 03 | 01 00 00 | 06 08 0a 0c | 01 01 'c' 0e")),
+        (Op::Put(put), "01 | 01 'k' 01 'v' 01 | 01 00 00"),
+        (Op::Delete { span: span(), wants_previous: true }, &format!("02 | {SPAN} 01")),
+        (Op::Txn(txn), &format!("03 | 01 {SPAN} 02 00 06 | 01 03 00*3 | 00")),
+    ]);
+    check_message(&Range { keys_only: true, ..Range::default() }, "00*6 01 00*6");
+    check_message(&Put { keeps_value: true, ..Put::default() }, "00*4 01 00");
+    check_variants(&[
+        (Operand::Version(1), "00 02"),
+        (Operand::CreateRevision(1), "01 02"),
+        (Operand::ModRevision(1), "02 02"),
+        (Operand::Value("v".into()), "03 01 'v'"),
+        (Operand::Lease(1), "04 02"),
+    ]);
+    use {Relation::*, SortBy::*};
+    check_message(&[Equal, Greater, Less, NotEqual], "00 01 02 03");
+    check_message(&[Key, Version, CreateRevision, ModRevision, Value], "00 01 02 03 04");
+}
+
+#[test]
+fn requests_have_fixed_bytes() {
+    let load = Change::Load { id: 1, leases: vec![(2, 3)], entries: vec![entry()] };
+    check_variants(&[
+        (Change::Txn(Txn::default()), "00 | 00*3"),
+        (Change::Compact(1), "01 | 02"),
+        (Change::Grant { id: 1, ttl: 2 }, "02 | 02 04"),
+        (Change::Renew(1), "03 | 02"),
+        (Change::Revoke(1), "04 | 02"),
+        (Change::Expire(1), "05 | 02"),
+        (Change::Sweep, "06"),
+        (Change::Configure { quota_bytes: Some(3), min_revision: 2 }, "07 | 01 03 04"),
+        (Change::Remove, "08"),
+        (Change::BeginRestore { id: 1, revision: 2, quota_bytes: 3 }, "09 | 01 04 03"),
+        (load, &format!("0a | 01 | 01 04 06 | 01 {ENTRY}")),
+        (Change::FinishRestore { id: 1 }, "0b | 01"),
+    ]);
+    check_variants(&[
+        (Question::Txn(Txn::default()), "00 | 00*3"),
+        (Question::Values(vec![(2, 3)]), "01 | 01 04 03"),
+        (Question::History(History::new(span(), 1, 2, Some(3))), &format!("02 | {SPAN} 02 04 01 03")),
+        (Question::Lease { id: 1, wants_keys: true }, "03 | 02 01"),
+        (Question::Leases, "04"),
+        (Question::Status, "05"),
+    ]);
+    check_message(&AddedQuery::Etcd(Read::new("k", 3, Question::Status)), "02 | 01 'k' 03 | 05");
+    check_message(&AddedQuery::Keyspaces, "03");
+}
+
+#[test]
+fn answers_have_fixed_bytes() {
+    let txn = TxnOutcome { succeeded: true, outcomes: vec![(2, Outcome::Put { previous: None })] };
+    let range = Outcome::Range { entries: vec![entry()], count: 2, has_more: true };
+    check_variants(&[
+        (range, &*format!("00 | 01 {ENTRY} | 04 01")),
+        (Outcome::Put { previous: Some(entry()) }, &format!("01 | 01 {ENTRY}")),
+        (Outcome::Delete { deleted: 1, previous: Vec::new() }, "02 | 02 00"),
+        (Outcome::Txn(txn.clone()), "03 | 01 | 01 04 01 00"),
+    ]);
+    let page = Page { events: vec![Event { entry: entry(), previous: None }], reached: 6 };
+    let lease = Lease { id: 2, ttl: 4, left: 3, keys: vec!["k".into()] };
+    check_variants(&[
+        (Answer::Done(1), "00 | 02"),
+        (Answer::Txn(1, txn), "01 | 02 | 01 | 01 04 01 00"),
+        (Answer::Values(vec!["v".into()]), "02 | 01 01 'v'"),
+        (Answer::History(page), &format!("03 | 01 {ENTRY} 00 | 0c")),
+        (Answer::Lease(1, Some(lease)), "04 | 02 | 01 04 08 06 01 01 'k'"),
+        (Answer::Leases(1, vec![2]), "05 | 02 | 01 04"),
+        (Answer::Status(head().status("k")), "06 | 01 'k' 01 20 22 | 02 04 05 07 08 | 01"),
+    ]);
+    check_message(&[Phase::Unused, Phase::Open, Phase::Removed, Phase::Restoring], "00 01 02 03");
+    check_message(&AddedReply::Etcd(Ok(Answer::Done(1))), "02 | 00 | 00 02");
+    check_message(&AddedResult::Etcd(Err(Refusal::Full)), "02 | 01 | 09");
+    check_message(&AddedResult::Keyspaces(Vec::new()), "03 | 00");
+}
+
+#[test]
+fn refusals_have_fixed_bytes() {
+    use {Limit::*, Refusal::*};
+    check_message(&[Compacted(1), FutureRevision, KeyNotProvided, KeyNotFound], "00 02 | 01 02 03");
+    check_message(&[ValueProvided, LeaseProvided, DuplicateKey, LeaseNotFound], "04 05 06 07");
+    check_message(&[LeaseExists, Full, Exceeds(KeyBytes)], "08 09 | 0a 00");
+    check_message(&[Removed, Restoring, Sweeping, NeedsRoom], "0b 0c 0d 0e");
+    check_message(&[Operations, Work, LeaseTtl, LeaseKeys], "01 02 03 04");
+    check_message(&[Leases, Keyspaces, Limit::Revision], "05 06 07");
+}
+
+#[test]
+fn cells_have_fixed_bytes() {
+    check(
+        &layout::encode(&head()),
+        "01 | 01 20 22 24 | 02 03 04 05 06 07 08 | 01 09 26 0a 28 01 01 'N' | 0b",
+    );
+    let (shard, empty) = (AnyShard::new(GroupId(1), AnyPartitioner::Xxh3), BTreeMap::new());
+    let (mut state, mut meta) = (Overlay::new(&empty), Meta::read(&empty, shard).unwrap());
+    let put = |value: &'static str, lease| {
+        let key = Bytes::from_static(b"\0a\xff");
+        Change::Txn(Txn::of(Op::Put(Put { key, value: value.into(), lease, ..Put::default() })))
+    };
+    for change in [Change::Grant { id: 10, ttl: 3 }, put("v", 0), put("", 10)] {
+        apply(&mut state, shard, &mut meta, &Write::new("k", 0, change)).unwrap().unwrap().unwrap();
+    }
+    let (old, new) = ("04 00 04 02 00 01", "06 00 04 04 14 00");
+    let expected = [
+        "'A000000000000000a' 01 'b' c480 00",
+        "'E000000000000000a' | 01 14 06 04",
+        &format!("'H000000000000000200000000' | 01 03 00 'a' ff {old} 00"),
+        &format!("'H000000000000000300000000' | 01 03 00 'a' ff {new} 01 {old}"),
+        "'M' | 01 01 06 00 00 8d02 8d02 8080808008 01 01 01 02 00*6",
+        &format!("'N' 01 'b' c480 00 | 01 {new}"),
+        &format!("'P' 01 'b' c480 00 'fffffffffffffffdffffffff' | 01 {old}"),
+        "'R000000000000000a'",
+        "'V000000000000000200000000' | 'v'",
+    ];
+    let (start, mut cells) = (Row::new(shard, "k").start, state.into_writes().0);
+    cells.retain(|(key, _)| key.starts_with(&start));
+    assert_eq!((cells.len(), &*row("k")), (expected.len(), "etcd:k"));
+    for ((key, encoded), text) in cells.into_iter().zip(expected) {
+        check(&[&key[start.len()..], cell::read(&encoded.unwrap()).unwrap().1].concat(), text);
+    }
+}
