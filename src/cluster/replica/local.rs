@@ -1,10 +1,14 @@
 //! Requests that this node answers itself, for its own clients and for other nodes.
 
-use std::{borrow::Borrow, pin::pin, time::Duration};
+use std::{
+    borrow::{Borrow, Cow},
+    pin::pin,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use quoring_api::{
-    changes::{ChangeQuery, ChangeReply, Scope},
+    changes::{ChangeReply, Scope},
     command::{Proposal, Query, QueryResult, Reply, Timestamp},
     error::Error,
     format::ClusterVersion,
@@ -12,10 +16,14 @@ use quoring_api::{
     names::Detail,
 };
 use quoring_core::{
-    additions::{self, AddedProposal, AnyProposal, AnyQuery, AnyReading, AnyResult},
+    additions::{self, AddedProposal, AddedQuery, AddedResult, AnyProposal, AnyQuery, AnyReading, AnyResult},
     auth::TokenId,
     ring::map::IndexedMap,
-    shard::{self, view::View},
+    shard::{
+        self,
+        etcd::{self, Question},
+        view::View,
+    },
 };
 use tokio::{
     sync::OwnedSemaphorePermit,
@@ -34,8 +42,8 @@ use crate::{
     cluster::{
         consensus::{AHEAD_FROM_BYTES, Admission, host::Host},
         rpc::shard::{
-            Consistency, Covered, QueryResponse, ShardQuery, is_added, is_command, is_consul, is_locked,
-            is_step, is_wrong_shard,
+            Consistency, Covered, QueryResponse, ShardQuery, foreign_api_since, is_added, is_command,
+            is_locked, is_step, is_wrong_shard,
         },
     },
     runtime::{
@@ -79,15 +87,16 @@ pub async fn write(
 ) -> Result<Bytes, Error> {
     waiting::check_serves(&group, epoch)?;
     group.sampler().note_write(group.any_shard().partitioner, &command);
+    let foreign_since = foreign_api_since(&command);
     // A value crosses before its write claims any row, so the write then has its turn as a small one does.
     // The step of a transaction must not be passed: a leader that settles the transaction would abort it.
-    if command.len() >= AHEAD_FROM_BYTES && (is_command(&command) || is_consul(&command)) {
+    if command.len() >= AHEAD_FROM_BYTES && (is_command(&command) || foreign_since.is_some()) {
         Box::pin(group.send_ahead(&command, deadline)).await?;
         waiting::check_serves(&group, epoch)?;
     }
     let mut reply = None;
-    if is_consul(&command) {
-        check_has_learnt(&group, ClusterVersion::CONSUL)?;
+    if let Some(since) = foreign_since {
+        check_has_learnt(&group, since)?;
         reply = Some(propose(&group, command.clone(), deadline).await?);
     } else if is_added(&command)
         && !is_step(&command)
@@ -231,12 +240,13 @@ pub(crate) async fn answer(
 ) -> Result<(QueryResponse<AnyResult>, Covered), Error> {
     let ShardQuery { consistency, key_range, mut confirmation, .. } = request;
     let query = request.query.borrow();
-    if let Ok(Query::Changes(changes)) = query.released()
-        && changes.spare_ms.is_some()
-    {
-        let found = Box::pin(wait_for_changes(host, (&group, epoch), (query, changes), deadline)).await?;
+    let is_wait = awaited(query).is_some();
+    if is_wait {
+        let found = Box::pin(wait_for_changes(host, (&group, epoch), (query, key_range), deadline)).await?;
         if let Some(AnyReading { result, version, is_settled, .. }) = found {
-            group.watched_tables().note(&changes.scope.table, None);
+            if let Ok(Query::Changes(changes)) = query.released() {
+                group.watched_tables().note(&changes.scope.table, None);
+            }
             group.holds().pass(deadline).await;
             let response = QueryResponse { result, as_of: None };
             return Ok((response, Covered { key_range, version, is_settled }));
@@ -268,7 +278,11 @@ pub(crate) async fn answer(
         }
     };
     // These are the gateway's own questions, which go to every shard.
-    if !matches!(query.released(), Ok(Query::HasTable { .. } | Query::Usage { .. } | Query::Changes(_))) {
+    let is_own = matches!(
+        query.released(),
+        Ok(Query::HasTable { .. } | Query::Usage { .. } | Query::Changes(_)) | Err(AddedQuery::Keyspaces)
+    );
+    if !is_own && !is_wait {
         group.counters.count_read();
         group.sampler().note_query(group.any_shard().partitioner, query);
     }
@@ -304,29 +318,51 @@ pub(crate) async fn answer(
     Ok((response, Covered { key_range, version, is_settled }))
 }
 
-/// Waits until the change log has something for a query, and returns that. Applied changes are committed, so
+/// Returns the scope for whose changes a query waits, and the milliseconds that it keeps for its answer.
+pub(crate) fn awaited(query: &AnyQuery) -> Option<(Cow<'_, Scope>, u32)> {
+    match query.released() {
+        Ok(Query::Changes(changes)) => Some((Cow::Borrowed(&changes.scope), changes.spare_ms?)),
+        Err(AddedQuery::Etcd(etcd::Read { keyspace, question: Question::History(history), .. })) => {
+            Some((Cow::Owned(etcd::scope(keyspace)), history.spare_ms?))
+        }
+        _ => None,
+    }
+}
+
+/// Returns whether the answer to a query that waits has news; `None` if it is a refusal.
+fn has_news(reading: &AnyReading) -> Option<bool> {
+    match reading.result.released() {
+        Ok(QueryResult::Changes(ChangeReply::Page(page))) => {
+            Some(!page.changes.is_empty() || page.reached < reading.version)
+        }
+        Err(AddedResult::Etcd(Ok(etcd::Answer::History(page)))) => Some(!page.events.is_empty()),
+        _ => None,
+    }
+}
+
+/// Waits until the shard has changes for a query, and returns those. Applied changes are committed, so
 /// they need no read barrier. Any other answer does, and this returns `None` for it: a leader that is cut off
 /// must not look idle, and one that is new must not call a position lost.
 async fn wait_for_changes(
     host: &Host,
     (group, epoch): (&ShardReplica, Epoch),
-    (query, changes): (&AnyQuery, &ChangeQuery),
+    (query, key_range): (&AnyQuery, KeyRange),
     deadline: Instant,
 ) -> Result<Option<AnyReading>, Error> {
-    let spare = Duration::from_millis(changes.spare_ms.unwrap_or(0).into());
+    let Some((scope, spare_ms)) = awaited(query) else { return Ok(None) };
+    let key_range =
+        if let Ok(Query::Changes(changes)) = query.released() { changes.key_range } else { key_range };
+    let spare = Duration::from_millis(spare_ms.into());
     let until = deadline.checked_sub(spare).unwrap_or_else(Instant::now);
     loop {
         waiting::check_serves(group, epoch)?;
-        let mut logged = pin!(group.signals().logged(&changes.scope));
-        let Some(reading) = run_query(host, group, changes.key_range, query, Timestamp(0), deadline).await?
-        else {
+        let mut logged = pin!(group.signals().logged(&scope));
+        let Some(reading) = run_query(host, group, key_range, query, Timestamp(0), deadline).await? else {
             return Ok(None);
         };
-        let Ok(QueryResult::Changes(ChangeReply::Page(page))) = reading.result.released() else {
-            return Ok(None);
-        };
-        if !page.changes.is_empty() || page.reached < reading.version {
-            return Ok(Some(reading));
+        match has_news(&reading) {
+            Some(false) => {}
+            news => return Ok(news.and(Some(reading))),
         }
         while timeout_at(until.min(Instant::now() + WAIT_CHECK_INTERVAL), logged.as_mut()).await.is_err() {
             let must_end = !group.is_leader()
@@ -360,6 +396,7 @@ async fn run_query(
     // Most queries are a few lookups in memory: handing them to another thread would cost more than that.
     let is_long = match query.released() {
         Ok(Query::Names(scan)) => scan.detail == Detail::Count || scan.part.is_some(),
+        Err(AddedQuery::Etcd(read)) => read.question.is_long(),
         query => matches!(query, Ok(Query::Tables { .. } | Query::Scan(_) | Query::Usage { .. })),
     };
     let mut needs_disk = false;

@@ -38,6 +38,7 @@ use quoring_core::{
     shard::{
         AnyShard,
         consul::Change,
+        etcd,
         leases::{MAX_DRIFT_MS, MIN_OUTAGE_MS, Pause, REFUND_US_PER_TIMER, Resume, layout::LIFE},
         revision, time,
         view::{Fatal, View},
@@ -331,6 +332,9 @@ pub(super) fn starts_timer(proposal: &AnyProposal<&str, &[u8]>) -> bool {
             ops.any(|op| op.table == LEASE_TABLE && matches!(op.action, Action::Put { column: LIFE, .. }))
         }
         Err(AddedProposal::Consul(write)) => matches!(write.change, Change::Create(..)),
+        Err(AddedProposal::Etcd(write)) => {
+            matches!(write.change, etcd::Change::Grant { .. } | etcd::Change::FinishRestore { .. })
+        }
         _ => false,
     }
 }

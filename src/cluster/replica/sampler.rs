@@ -15,7 +15,7 @@ use quoring_api::{
 use quoring_core::{
     additions::{AddedProposal, AddedQuery, AnyProposal, AnyQuery},
     coordinator::scaling::Span,
-    shard::consul,
+    shard::{consul, etcd},
 };
 use tokio::{sync::Notify, time::timeout};
 
@@ -51,6 +51,7 @@ impl Sampler {
             Err(AddedProposal::Consul(write)) => {
                 Some(at(partitioner.position(&consul::row(&write.datacenter))))
             }
+            Err(AddedProposal::Etcd(write)) => Some(at(partitioner.position(&etcd::row(&write.keyspace)))),
             Err(AddedProposal::Step(step)) if !step.0.is_repeatable() => {
                 Some(step.1.span(&step.0, partitioner))
             }
@@ -66,6 +67,9 @@ impl Sampler {
     pub(super) fn note_query(&self, partitioner: AnyPartitioner, query: &AnyQuery) {
         if let Err(AddedQuery::Consul(read)) = query.released() {
             return self.note(|| Some(at(partitioner.position(&consul::row(&read.datacenter)))));
+        }
+        if let Err(AddedQuery::Etcd(read)) = query.released() {
+            return self.note(|| Some(at(partitioner.position(&etcd::row(&read.keyspace)))));
         }
         if let Err(AddedQuery::Snapshot(_, extension)) = query.released() {
             return self.note(|| extension.arc.map(|arc| (arc.start, arc.last())));

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use quoring_api::{changes::Scope, command::Timestamp};
 use quoring_core::shard::{
     changes::{self, SCOPE_CLASSES},
-    leases,
+    etcd, leases,
 };
 use tokio::sync::{Notify, futures::Notified};
 
@@ -58,9 +58,10 @@ impl Noted {
 
     /// Notes a key that is set, or removed.
     pub(super) fn key(&mut self, key: &[u8], value: Option<&[u8]>) {
-        self.scopes |= value.map_or(0, |value| changes::scopes_of(key, value));
+        let (keyspace, chore_at) = value.map_or((0, None), |value| etcd::news_of(key, value));
+        self.scopes |= keyspace | value.map_or(0, |value| changes::scopes_of(key, value));
         self.timers += u32::from(value.is_some() && leases::is_timer(key));
-        if let Some(end) = leases::ends_at(key, value) {
+        if let Some(end) = leases::ends_at(key, value).or(chore_at) {
             self.first_lease_end = Some(self.first_lease_end.map_or(end, |first| first.min(end)));
         }
     }

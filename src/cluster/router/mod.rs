@@ -11,6 +11,7 @@ mod adapters;
 mod calls;
 mod cluster;
 mod consul;
+pub mod etcd;
 mod forward;
 pub mod leases;
 mod quotas;

@@ -63,16 +63,16 @@ impl ShardRequest {
 
     /// Returns whether the request counts against its shard's share. Watchers have bounds of their own.
     fn needs_quota(&self) -> bool {
-        !matches!(
-            self,
-            ShardRequest::Ending(_) | ShardRequest::Query(Extended::Released(Query::Changes(_)), _)
-        )
+        !self.waits()
+            && !matches!(
+                self,
+                ShardRequest::Ending(_) | ShardRequest::Query(Extended::Released(Query::Changes(_)), _)
+            )
     }
 
     /// Returns whether the request waits at the leader.
     fn waits(&self) -> bool {
-        let ShardRequest::Query(Extended::Released(Query::Changes(query)), _) = self else { return false };
-        query.spare_ms.is_some()
+        matches!(self, ShardRequest::Query(query, _) if local::awaited(query).is_some())
     }
 
     fn is_idempotent(&self) -> bool {

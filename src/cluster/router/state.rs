@@ -23,7 +23,11 @@ use tokio::{
 };
 
 use super::{
-    quotas::ShardQuotas, transactions::Transactions, unresponsive::Unresponsive, watch::feeds::Feeds,
+    etcd::{counts::Counts, feed::KeyspaceFeeds},
+    quotas::ShardQuotas,
+    transactions::Transactions,
+    unresponsive::Unresponsive,
+    watch::feeds::Feeds,
 };
 use crate::{
     cluster::{
@@ -90,6 +94,8 @@ pub(super) struct Inner {
     pub(super) relay_route: RwLock<Option<RelayRoute>>,
     pub(super) transactions: Transactions,
     pub(super) feeds: Feeds,
+    pub(super) keyspace_feeds: KeyspaceFeeds,
+    pub(super) list_counts: Counts,
     tasks: Tasks,
 }
 
@@ -114,6 +120,8 @@ impl Router {
             relay_route: RwLock::default(),
             transactions: Transactions::new(),
             feeds: Feeds::default(),
+            keyspace_feeds: KeyspaceFeeds::default(),
+            list_counts: Counts::default(),
             tasks: Tasks::new("router"),
         }))
     }

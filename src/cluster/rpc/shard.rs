@@ -10,6 +10,7 @@ pub use quoring_api::command::encode_command;
 use quoring_api::{
     command::{Cell, Columns, Missing, Query, QueryResult, Reply, RowSet, Scan, ScannedRow, Usage, Version},
     error::Error,
+    format::ClusterVersion,
     ids::{Epoch, GroupId, KeyRange, NodeId, Position},
 };
 use quoring_core::additions::{AnyQuery, AnyReply, AnyResult};
@@ -431,10 +432,16 @@ pub(crate) fn is_added(proposal: &[u8]) -> bool {
     proposal.first() == Some(&ADDED_VARIANT)
 }
 
-/// Returns whether an encoded proposal is a write to a Consul datacenter.
-pub(crate) fn is_consul(proposal: &[u8]) -> bool {
+/// Returns the cluster version of an encoded write to a Consul datacenter or an etcd keyspace; `None` for any
+/// other proposal.
+pub(crate) fn foreign_api_since(proposal: &[u8]) -> Option<ClusterVersion> {
     const CONSUL_VARIANT: u8 = 3;
-    proposal.starts_with(&[ADDED_VARIANT, CONSUL_VARIANT])
+    const ETCD_VARIANT: u8 = 7;
+    match proposal {
+        [ADDED_VARIANT, CONSUL_VARIANT, ..] => Some(ClusterVersion::CONSUL),
+        [ADDED_VARIANT, ETCD_VARIANT, ..] => Some(ClusterVersion::OPTIONS),
+        _ => None,
+    }
 }
 
 /// Returns whether an encoded proposal is the step of a transaction.

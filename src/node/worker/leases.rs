@@ -16,7 +16,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{lease_sweep::Sweeps, served_time, state::Worker};
+use super::{keyspaces::KeyspaceJobs, lease_sweep::Sweeps, served_time, state::Worker};
 use crate::{
     cluster::{
         replica::ShardReplica,
@@ -54,6 +54,7 @@ struct Reaper {
     worker: Arc<Worker>,
     permits: Arc<Semaphore>,
     later_permits: Arc<Semaphore>,
+    keyspaces: KeyspaceJobs,
     searching: Mutex<BTreeSet<GroupId>>,
     /// The leases in running transactions.
     reaping: Mutex<BTreeSet<String>>,
@@ -63,10 +64,10 @@ struct Reaper {
 
 /// Searches the shards whose leases may have ended, as long as the node runs.
 pub(super) async fn run(worker: Arc<Worker>) {
-    let (searching, reaping, failed) = Default::default();
+    let (keyspaces, searching, reaping, failed) = Default::default();
     let [permits, later_permits] = [MAX_CONCURRENT_REAPS, MAX_LATER_REAPS].map(Semaphore::new).map(Arc::new);
     let sweeps = Sweeps::new(worker.clone());
-    let reaper = Arc::new(Reaper { worker, permits, later_permits, searching, reaping, failed });
+    let reaper = Arc::new(Reaper { worker, permits, later_permits, keyspaces, searching, reaping, failed });
     let (node, unreaped) = (&reaper.worker.node, metrics::gauge!(LEASES_UNREAPED));
     loop {
         sleep(REAP_INTERVAL).await;
@@ -108,7 +109,9 @@ impl Reaper {
     ) -> Result<Timestamp, Error> {
         let unavailable = |error: String| Error::Unavailable(error);
         let (mut due_at, mut next) = (Timestamp(now.0 + SEARCH_FALLBACK_MS), Some(Vec::new()));
-        let mut worked = Duration::ZERO;
+        let began = Instant::now();
+        due_at = due_at.min(self.keyspaces.begin_due(&self.worker, group, now).await?);
+        let mut worked = began.elapsed();
         while let Some(from) = next {
             let permit = self.worker.node.host.scan_permit(Instant::now() + STEP_TIMEOUT).await?;
             let (own, began) = (group.clone(), Instant::now());

@@ -5,6 +5,7 @@ mod datacenters;
 pub(super) mod digests;
 pub(super) mod full_disk;
 pub(super) mod heartbeat;
+mod keyspaces;
 mod lease_sweep;
 mod leases;
 pub(super) mod merges;

@@ -35,7 +35,7 @@ pub const MAX_WATCHED_SHARDS: usize = 1_024;
 /// The pause before a request is divided by a newer map.
 pub(super) const MAP_RETRY_PAUSE: Duration = Duration::from_millis(5);
 /// How long a shard's leader waits for a change before it proves that it has none.
-pub(super) const CHANGE_WAIT: Duration = Duration::from_secs(2);
+pub(in crate::cluster::router) const CHANGE_WAIT: Duration = Duration::from_secs(2);
 
 /// The shards of a cluster, as watches reach them.
 pub trait Watchable: Participants {

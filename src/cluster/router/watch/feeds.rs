@@ -45,7 +45,7 @@ pub struct Feeds {
     running: Mutex<Running>,
     /// The prefixes that watches have chosen, by table, each with the time of its last choice.
     prefixes: Mutex<BTreeMap<String, Vec<(String, Instant)>>>,
-    cached_bytes: Arc<AtomicUsize>,
+    pub(in crate::cluster::router) cached_bytes: Arc<AtomicUsize>,
     pub(super) quiet: Quiet,
     /// The origin of the times at which idle streams wake, so that many wake together.
     pub(super) began: Instant,

@@ -18,9 +18,9 @@ use super::{
 /// The size of a feed's pages, bytes.
 const FEED_PAGE_BYTES: usize = 1 << 20;
 /// The number of changes from which on a page shows that its shard is busy.
-const BUSY_PAGE_CHANGES: usize = 8;
+pub(in crate::cluster::router) const BUSY_PAGE_CHANGES: usize = 8;
 /// The pause after such a page. The next one is then larger, and costs writers less for each change.
-const BUSY_PAUSE: Duration = Duration::from_millis(4);
+pub(in crate::cluster::router) const BUSY_PAUSE: Duration = Duration::from_millis(4);
 
 /// Runs a feed until nobody reads it, or it cannot go on.
 pub(super) async fn run(shards: impl Watchable, feed: Arc<Feed>) {

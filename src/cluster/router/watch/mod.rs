@@ -49,6 +49,10 @@ mod tests;
 mod waker;
 
 pub(crate) use self::sizes::EVENT_MEMBERS_BYTES;
+pub(super) use self::{
+    ask::CHANGE_WAIT,
+    follow::{BUSY_PAGE_CHANGES, BUSY_PAUSE},
+};
 pub use self::{
     ask::{MAX_WATCHED_SHARDS, WatchError, Watchable},
     cursor::{Place, Watch},

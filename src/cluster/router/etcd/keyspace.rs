@@ -1,0 +1,159 @@
+//! Requests to the shard of a keyspace.
+
+use std::sync::Arc;
+
+use quoring_api::{
+    error::Error,
+    format,
+    ids::{GroupId, KeyRange},
+};
+use quoring_core::{
+    additions::{
+        AddedProposal, AddedQuery, AddedReply, AddedResult, AnyProposal, AnyQuery, AnyReply, AnyResult,
+    },
+    shard::etcd::{self, Answer, Change, Op, Question, Read, Refusal, Status, Txn, Write},
+};
+use tokio::time::Instant;
+
+use super::feed::Failure;
+use crate::cluster::{
+    router::{
+        requests::{ShardReply, ShardRequest, Target},
+        shard_ref::ShardRef,
+        state::Router,
+    },
+    rpc::shard::{Consistency, UNEXPECTED_REPLY, decode_any_reply},
+};
+
+/// A keyspace, as one node reaches it. It is cheap to clone.
+#[derive(Clone)]
+pub struct Keyspace {
+    pub(super) router: Router,
+    pub(super) name: Arc<str>,
+}
+
+impl Keyspace {
+    /// The name must be [valid](etcd::is_name).
+    pub fn new(router: &Router, name: &str) -> Self {
+        Self { router: router.clone(), name: name.into() }
+    }
+
+    /// Checks a transaction, and runs it. One that cannot write takes no log entry, and has this consistency.
+    pub async fn transact(
+        &self,
+        mut txn: Txn,
+        room_bytes: usize,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<Answer, Failure> {
+        txn.check()?;
+        if txn.writes() {
+            return self.write(Change::Txn(txn), room_bytes, deadline).await;
+        }
+        let (counts, mut page) = (&self.router.0.list_counts, None);
+        if let ([], [Op::Range(range)]) = (&txn.compare[..], &mut txn.success[..])
+            && range.limit > 0
+            && !range.span.end.is_empty()
+        {
+            range.counted = counts.find(&self.name, range);
+            page = Some(Box::new(range.clone()));
+        }
+        let answer = self.read(Question::Txn(txn), room_bytes, consistency, deadline).await?;
+        if let (Some(range), Answer::Txn(revision, done)) = (page, &answer) {
+            done.outcomes.iter().for_each(|(_, outcome)| counts.note(&self.name, &range, *revision, outcome));
+        }
+        Ok(answer)
+    }
+
+    /// Changes the keyspace. A change that has to wait for the sweep helps it along.
+    pub async fn write(
+        &self,
+        change: Change,
+        room_bytes: usize,
+        deadline: Instant,
+    ) -> Result<Answer, Failure> {
+        let (request, began) = (self.encode(change, room_bytes), Instant::now());
+        loop {
+            match self.propose(&request, deadline).await {
+                // An attempt that the deadline cuts off would have an unknown outcome.
+                Err(Failure::Refused(Refusal::Sweeping)) if began.elapsed() < (deadline - began) / 2 => {
+                    Box::pin(self.sweep(deadline)).await.map_err(|_| Refusal::Sweeping)?;
+                }
+                answer => return answer,
+            }
+        }
+    }
+
+    /// Takes one step of the sweep, and returns whether a further one is needed.
+    pub(crate) async fn sweep(&self, deadline: Instant) -> Result<bool, Failure> {
+        let answer = self.propose(&self.encode(Change::Sweep, 0), deadline).await?;
+        Ok(matches!(answer, Answer::Status(status) if status.is_sweeping))
+    }
+
+    /// Only a write whose repeat does no harm is sent again after an unknown outcome.
+    fn encode(&self, change: Change, room_bytes: usize) -> ShardRequest {
+        let kind: fn(_) -> _ = match change {
+            Change::Renew(_) | Change::Expire(_) | Change::Sweep => ShardRequest::Ending,
+            Change::BeginRestore { .. } | Change::Load { .. } | Change::FinishRestore { .. } => {
+                |body| ShardRequest::Write(body, true)
+            }
+            _ => |body| ShardRequest::Write(body, false),
+        };
+        let proposal = AddedProposal::Etcd(Write::new(&self.name, room_bytes, change));
+        kind(format::encode_plain(&<AnyProposal>::Added(proposal), &[]).into())
+    }
+
+    async fn propose(&self, request: &ShardRequest, deadline: Instant) -> Result<Answer, Failure> {
+        let row = etcd::row(&self.name);
+        if let ShardReply::Command(reply, _) =
+            self.router.attempt(ShardRef::Row(&row), request, deadline).await?
+            && let (AnyReply::Added(AddedReply::Etcd(answer)), _) = decode_any_reply(&reply)?
+        {
+            return Ok(answer?);
+        }
+        Err(Error::Unknown(UNEXPECTED_REPLY.into()).into())
+    }
+
+    pub async fn read(
+        &self,
+        question: Question,
+        room_bytes: usize,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<Answer, Failure> {
+        let query = AnyQuery::Added(AddedQuery::Etcd(Read::new(&self.name, room_bytes, question)));
+        let row = etcd::row(&self.name);
+        match self.router.send_query(Target::Row(&row), query, consistency, deadline).await?.0.result {
+            AnyResult::Added(AddedResult::Etcd(answer)) => Ok(answer?),
+            _ => Err(unexpected().into()),
+        }
+    }
+
+    /// Reads the status, linearizably.
+    pub(crate) async fn status(&self, deadline: Instant) -> Result<Status, Failure> {
+        match Box::pin(self.read(Question::Status, 0, Consistency::Linearizable, deadline)).await? {
+            Answer::Status(status) => Ok(status),
+            _ => Err(unexpected().into()),
+        }
+    }
+}
+
+impl Router {
+    /// Lists the keyspaces of the shard with this number and arc, also the removed ones.
+    pub(crate) async fn keyspaces_of(
+        &self,
+        (group, arc): (GroupId, KeyRange),
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<Vec<Status>, Error> {
+        let query = AnyQuery::Added(AddedQuery::Keyspaces);
+        match self.send_query(Target::Shard(group, arc), query, consistency, deadline).await?.0.result {
+            AnyResult::Added(AddedResult::Keyspaces(all)) => Ok(all),
+            _ => Err(unexpected()),
+        }
+    }
+}
+
+pub(super) fn unexpected() -> Error {
+    Error::Unavailable(UNEXPECTED_REPLY.into())
+}
