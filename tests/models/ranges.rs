@@ -4,7 +4,7 @@
 //! A transaction reads and locks the other shards, reads the home in its commit entry, and releases its locks
 //! by arc. It may abort at any time, and its `Prepare` may arrive after that. A snapshot reads all shards
 //! twice instead. Beside them, plain writes insert and delete cells, and a *mover* deletes one cell and
-//! inserts another by a two-phase commit.
+//! inserts another by a two-phase commit. A transaction may also retreat from its second shard.
 //!
 //! **In the code.** The shard's part is `shard/ranges`, and the gateway is `router/across/txn`.
 //!
@@ -50,6 +50,8 @@ enum Rule {
     LosesRangeIntent,
     /// `Resolve` goes only to the shard that has the beginning of the arc.
     ResolvesByPosition,
+    /// A retreat frees all parts that the transaction has in the shard.
+    RetreatFreesShard,
     /// The two rounds of a snapshot compare their cells, and not the shards' version counters.
     ComparesOnlyCells,
     ComparesOnlyCounters,
@@ -137,6 +139,7 @@ struct State {
 #[allow(dead_code)]
 enum Step {
     Prepare { txn: usize, arc: Names },
+    Retreat { txn: usize },
     Commit { txn: usize },
     Abort { txn: usize },
     Resolve { txn: usize, arc: Names },
@@ -239,6 +242,14 @@ impl Ranges {
                     next.txns[txn].resolved |= shard & one.read;
                 });
             }
+        }
+        if !one.is_decided && one.arc_starts & 0b010 != 0 {
+            let freed = if state.is_joined && self.rule == Rule::RetreatFreesShard { 0b011 } else { 0b010 };
+            push(Step::Retreat { txn }, &|next| {
+                let one = &mut next.txns[txn];
+                (one.read, one.arc_starts, one.seen[1]) = (one.read & 1, one.arc_starts & 1, 0);
+                one.locked &= !freed;
+            });
         }
         push(Step::Abort { txn }, &|next| next.txns[txn].is_decided = true);
         if !one.is_decided && one.read == OUTSIDE_HOME && self.may_read(state, 1 << HOME) {
@@ -433,4 +444,5 @@ fn range_intents_must_follow_their_arcs_through_splits_and_merges() {
         check(Rule::LosesRangeIntent, ONE, beside).breaks("a range intent is lost", PHANTOM);
     }
     check(Rule::ResolvesByPosition, ONE, Beside::Split).breaks("Resolve reaches one half", LEFT);
+    check(Rule::RetreatFreesShard, ONE, Beside::Merge).breaks("a retreat frees a kept part", PHANTOM);
 }

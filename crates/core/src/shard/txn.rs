@@ -58,7 +58,7 @@
 
 use quoring_api::{
     command::{IdempotencyKey, MAX_READ_BYTES, Reply, Timestamp, Version, Write, WriteResult},
-    ids::Position,
+    ids::{KeyRange, Position},
     partitioner::AnyPartitioner,
     transaction::{Evaluated, Others, Size, Step, StepReply, TxnId},
 };
@@ -373,8 +373,11 @@ impl<S: State + ?Sized> Participant<'_, S> {
             }
             self.events.push(TxnEvent::Unlocked(id, row.to_owned()));
         }
-        if self.extension.arc.is_some()
-            && let Some(at) = ranges::intents::remove(self.state, self.shard.group, self.meta, id)?
+        // After a merge, the shard may also have a part that a retreating attempt keeps and relies on.
+        let freed =
+            self.extension.arc.map(|arc| if self.extension.is_retreat { arc } else { KeyRange::FULL });
+        if let Some(arc) = freed
+            && let Some(at) = ranges::intents::remove(self.state, self.shard.group, self.meta, id, arc)?
         {
             reclaim::revisit(self.meta, at);
         }

@@ -90,15 +90,17 @@ pub(in crate::shard) fn add(
     Ok(())
 }
 
-/// Removes the range intents of a transaction, and returns the earliest of their times.
+/// Removes the range intents of a transaction within an arc, and returns the earliest of their times.
 pub(in crate::shard) fn remove(
     state: &mut (impl State + ?Sized),
     group: GroupId,
     meta: &mut Meta,
     id: TxnId,
+    arc: KeyRange,
 ) -> Result<Option<Timestamp>, Fatal> {
     let mut all = held(state, group, meta)?;
-    let at = all.extract_if(.., |intent| intent.id == id).map(|intent| intent.at).min();
+    let removed = all.extract_if(.., |intent| intent.id == id && arc.covers(&intent.arc));
+    let at = removed.map(|intent| intent.at).min();
     Ok(at.inspect(|_| store(state, group, meta, all)))
 }
 

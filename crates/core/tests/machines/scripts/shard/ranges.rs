@@ -30,6 +30,7 @@ impl Shard {
         for mut words in parts.split(" | ").map(Words::new) {
             match words.next() {
                 "keep-ttl" => extension.kept_ttls.push((name(words.next()), 0)),
+                "retreat" => (extension.arc, extension.is_retreat) = (Some(self.key_range), true),
                 "hint" => {
                     let (_, hints) = extension.hints.get_or_insert((self.group, Vec::new()));
                     hints.push([(); 3].map(|()| name(words.next())));
