@@ -407,6 +407,7 @@ mod tests {
                 AddedProposal::Step((Step::Forget(Vec::new()), Extension::default()).into()),
                 "06 | 04 00 | 00*9",
             ),
+            (AddedProposal::Etcd(etcd::Write::new("k", 4, etcd::Change::Sweep)), "07 | 01 'k' 04 | 06"),
         ]);
         check_variants(&[
             (AddedCommand::ForgetBackup("i".into()), "00 | 01 'i'"),

@@ -4,6 +4,7 @@
 // In tests a panic is the verdict.
 #![allow(clippy::unwrap_used)]
 
+mod etcd_properties;
 mod plan_properties;
 mod properties;
 mod range_properties;

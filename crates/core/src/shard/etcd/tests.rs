@@ -44,7 +44,7 @@ fn head() -> Head {
         swept_to: (19, 10),
         credited_to: 20,
         emptied_to: Some("N".into()),
-        restore: 11,
+        restore: Some(11),
     }
 }
 
@@ -155,7 +155,7 @@ fn refusals_have_fixed_bytes() {
 fn cells_have_fixed_bytes() {
     check(
         &layout::encode(&head()),
-        "01 | 01 20 22 24 | 02 03 04 05 06 07 08 | 01 09 26 0a 28 01 01 'N' | 0b",
+        "01 | 01 20 22 24 | 02 03 04 05 06 07 08 | 01 09 26 0a 28 01 01 'N' | 01 0b",
     );
     let (shard, empty) = (AnyShard::new(GroupId(1), AnyPartitioner::Xxh3), BTreeMap::new());
     let (mut state, mut meta) = (Overlay::new(&empty), Meta::read(&empty, shard).unwrap());

@@ -34,8 +34,8 @@ pub struct Extension {
     pub found: Found,
     /// Of a `Prepare`: whether it also waits for the range intents that overlap its ranges.
     pub is_exclusive: bool,
-    /// Of a `Resolve`: whether its attempt will prepare here again. Such a step frees only its arc. It is sent
-    /// only once, because a late copy would free the new locks.
+    /// Of a `Resolve`: whether its attempt will prepare here again. Such a step frees only its arc.
+    /// It is sent only once, because a late copy would free the new locks.
     pub is_retreat: bool,
     /// The puts that keep the expiries of their cells: each one's row, and its index in that row's write.
     pub kept_ttls: Vec<(String, u32)>,

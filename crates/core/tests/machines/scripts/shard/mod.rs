@@ -22,7 +22,7 @@
 //! snapshot WRITES           a read-only transaction, and whether its fingerprint is the previous one
 //! STEP with PART | PART     extends `prepare`, `commit`, `resolve` or `snapshot`, in the arc of `range`:
 //!     list TABLE PREFIX [limit=] [reverse=yes] [narrowed=ROW], empty TABLE PREFIX, some TABLE PREFIX
-//!     digest TABLE PREFIX (that of the last list), hint TABLE ROW COLUMN, keep-ttl ROW, arc (nothing else)
+//!     digest TABLE PREFIX (that of the last list), hint TABLE ROW COLUMN, keep-ttl ROW, arc, retreat
 //! range-intents             those of the shard
 //! build-index               takes one step of building or sweeping the name index
 //! names TABLE               all rows in the order of their names
@@ -43,6 +43,7 @@
 //!
 //! In names, `\0` is a zero byte and `_` alone an empty text.
 
+mod etcd;
 mod ranges;
 mod show;
 mod steps;
@@ -94,23 +95,26 @@ struct Shard {
 
 #[test]
 fn shard() {
-    let start = || Shard {
-        keys: BTreeMap::new(),
-        partitioner: Partitioner::Xxh3,
-        group: GroupId(1),
-        key_range: KeyRange::FULL,
-        at: Timestamp(0),
-        copy: Vec::new(),
-        prepared: BTreeMap::new(),
-        fingerprint: None,
-        found: BTreeMap::new(),
-        digest: None,
-        extension: None,
-    };
-    super::run("shard", start, Shard::command);
+    super::run("shard", Shard::new, Shard::command);
 }
 
 impl Shard {
+    fn new() -> Self {
+        Self {
+            keys: BTreeMap::new(),
+            partitioner: Partitioner::Xxh3,
+            group: GroupId(1),
+            key_range: KeyRange::FULL,
+            at: Timestamp(0),
+            copy: Vec::new(),
+            prepared: BTreeMap::new(),
+            fingerprint: None,
+            found: BTreeMap::new(),
+            digest: None,
+            extension: None,
+        }
+    }
+
     fn command(&mut self, line: &str) -> String {
         let line = self.take_extension(line);
         let (verb, rest) = line.split_once(' ').unwrap_or((line, ""));
