@@ -9,6 +9,7 @@
 mod bootstrap;
 mod changes;
 mod explore;
+mod keyspaces;
 mod membership;
 mod ranges;
 mod split;
