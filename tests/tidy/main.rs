@@ -32,7 +32,8 @@ const MAX_COMMENT: usize = 110;
 const OLD_WORDS: [&str; 4] = ["whoever", "whom", "so many", "for so long"];
 
 /// The source folders of the crates.
-const CRATES: [&str; 5] = ["src", "crates/api/src", "crates/client/src", "crates/core/src", "raft-store/src"];
+const CRATES: [&str; 6] =
+    ["src", "crates/api/src", "crates/client/src", "crates/core/src", "crates/etcd/src", "raft-store/src"];
 
 /// The files that declare their modules in layers, each with some of its modules, lowest first.
 const LAYERED: [(&str, &[&str]); 5] = [
@@ -153,7 +154,7 @@ const MEANINGS: [&str; 7] = [
 const DISPATCH_FILE: &str = "src/node/dispatch.rs";
 
 /// The crates that must be pure.
-const PURE: [&str; 2] = ["crates/api/src", "crates/core/src"];
+const PURE: [&str; 3] = ["crates/api/src", "crates/core/src", "crates/etcd/src"];
 
 /// A source file: its path from the root, and its text.
 struct Source {
