@@ -68,6 +68,7 @@ pub(crate) const TARGETS: &[Target] = &[
     json::TARGET,
     orders::TARGET,
     crate::http::consul::fuzz::TARGET,
+    crate::http::etcd::fuzz::TARGET,
     ("cursor", cursor, || {
         let text = Cursor { position: 17, name: "row/ü".into() }.encode(list("t"));
         vec![URL_SAFE_NO_PAD.decode(&text).expect("base64"), text.into()]

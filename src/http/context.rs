@@ -132,7 +132,7 @@ pub trait NodeInfo: Send + Sync + 'static {
     /// Returns what recognizes callers at this node.
     fn authenticator(&self) -> &Authenticator;
 
-    /// Updates the metrics that are not counted as events happen.
+    /// Updates the metrics that are not counted as events happen. It may block.
     fn update_metrics(&self);
 
     /// Checks the request of a backup, and starts its job on this node.

@@ -4,7 +4,7 @@
 //! `routing` finds the operation, reads the body within its limits and calls a handler in `data`, `admin`,
 //! `docs` or `consul`, and the handler asks the router through `backend`. Not here: how a request finds its
 //! shard ([`crate::cluster::router`]), what it means there ([`quoring_core::shard`]), and the streams between
-//! nodes, which only begin here (`Upgrade`).
+//! nodes, which only begin here (`Upgrade`). A gRPC call goes from `server` straight to `etcd`.
 //!
 //! Invariants: an unsuccessful response is a problem (`error`); names are decoded once, from the raw
 //! path; a request has no effect before its whole body has arrived.
@@ -21,6 +21,7 @@ mod context;
 mod data;
 mod docs;
 mod error;
+mod etcd;
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "../../fuzz/http.rs"]
 pub(crate) mod fuzz;
@@ -72,5 +73,6 @@ pub async fn serve(
 ) {
     let limits = ConnectionLimits { data: MAX_CONNECTIONS, reserved: RESERVED_CONNECTIONS, descriptors };
     let app = app(ROUTES, consul::ROUTES, Arc::clone(&context.0));
-    accept::serve(limits, listener, tls, context, app, stop).await;
+    let grpc = etcd::service(Arc::clone(&context.0));
+    accept::serve(limits, listener, tls, context, (app, grpc), stop).await;
 }

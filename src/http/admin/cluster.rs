@@ -219,8 +219,12 @@ pub(crate) async fn join(call: Call) -> Result<Response, Problem> {
 
 /// `GET /metrics`.
 pub(crate) async fn metrics(call: Call) -> Result<Response, Problem> {
-    call.gateway.node.update_metrics();
-    let text = crate::runtime::metrics::render(&call.gateway.prometheus);
+    let gateway = call.gateway;
+    let measured = crate::runtime::tasks::spawn_blocking(move || {
+        gateway.node.update_metrics();
+        crate::runtime::metrics::render(&gateway.prometheus)
+    });
+    let text = measured.await.map_err(|error| Problem::new(Kind::Unavailable, error.to_string()))?;
     Ok(response::with_content_type("text/plain; version=0.0.4; charset=utf-8", text))
 }
 

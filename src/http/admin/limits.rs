@@ -94,7 +94,7 @@ pub(crate) fn parse(body: &[u8]) -> Result<Limits, Problem> {
     })
 }
 
-fn size(value: Value) -> Result<u64, Problem> {
+pub(super) fn size(value: Value) -> Result<u64, Problem> {
     if let Value::String(text) = &value {
         return units::parse_size_bytes(text).map_err(|error| Problem::invalid(error.to_string()));
     }

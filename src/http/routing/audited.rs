@@ -6,7 +6,10 @@ use quoring_api::{
     command::{KV_TABLE, MAX_NAME_BYTES},
     lease::LOCKS_TABLE,
 };
-use quoring_core::{auth::Token, shard::consul};
+use quoring_core::{
+    auth::Token,
+    shard::{consul, etcd},
+};
 
 use super::route::{About, BodyRule, Operation, Param, Quota, Route};
 use crate::cluster::events;
@@ -90,6 +93,7 @@ fn subject(gateway: &Gateway, route: &Route, request: &Request) -> Subject {
         About::Table => Subject { table: name(), row: name(), column: name(), ..none },
         // A secret that was sent in place of its name is too long to be one.
         About::Token => Subject { target: name().filter(|name| Token::is_name(name)), ..none },
+        About::Keyspace => Subject { target: name().filter(|name| etcd::is_name(name)), ..none },
         About::Lock => Subject { table: Some(LOCKS_TABLE.into()), row: name(), ..none },
         About::Backup | About::Lease => Subject { target: name(), ..none },
         About::Pinger => Subject { target: param("id"), ..none },

@@ -26,7 +26,7 @@ pub(crate) struct RequestMetrics {
 }
 
 /// The metric handles of one operation.
-struct OperationMetrics {
+pub(crate) struct OperationMetrics {
     method: &'static str,
     route: &'static str,
     latency: OnceLock<Histogram>,
@@ -70,16 +70,20 @@ impl RequestMetrics {
             RouteMatch::Operation(route, operation) => &self.operations[route][operation],
             RouteMatch::MethodNotAllowed(_) | RouteMatch::NotFound => &self.others,
         };
-        operation_metrics.latency().record(took);
-        if let Some(counter) = operation_metrics.counter(status) {
-            counter.increment(1);
-        }
+        operation_metrics.record(status, took);
     }
 }
 
 impl OperationMetrics {
-    fn new(method: &'static str, route: &'static str) -> Self {
+    pub(crate) fn new(method: &'static str, route: &'static str) -> Self {
         Self { method, route, latency: OnceLock::new(), statuses: std::array::from_fn(|_| OnceLock::new()) }
+    }
+
+    pub(crate) fn record(&self, status: StatusCode, took: Duration) {
+        self.latency().record(took);
+        if let Some(counter) = self.counter(status) {
+            counter.increment(1);
+        }
     }
 
     /// Creates the histogram at the first request: routes that a node has never served are not in its

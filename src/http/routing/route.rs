@@ -78,6 +78,8 @@ pub(crate) enum About {
     Backup,
     /// The token in the path.
     Token,
+    /// The keyspace in the path.
+    Keyspace,
     /// The node's readiness. A 503 answers the question, so the audit log does not record it as a refusal.
     Readiness,
     /// The diagnosis. `quoring health` tries it at every probe, so the audit log ignores a caller without a

@@ -65,6 +65,10 @@ use crate::{
 
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
+/// The beginnings of the paths of etcd's gRPC services and of its JSON gateway.
+const ETCD_PATHS: [&str; 6] =
+    ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/v3/", "/v3beta/", "/v3alpha/"];
+
 /// Serves the requests of all connections.
 pub(crate) struct Service {
     routes: &'static [Route],
@@ -168,6 +172,12 @@ impl Service {
     ) -> Result<Option<HeaderValue>, Problem> {
         if client.security == Security::Missing {
             return Err(Problem::invalid("this node answers only over TLS; use https://"));
+        }
+        if client.signals.is_unguarded && self.route(route_match).is_some() {
+            return Err(Problem::new(
+                Kind::Misdirected,
+                "this connection began with a gRPC call; open another one",
+            ));
         }
         let scheme = if client.security == Security::Tls { &Scheme::HTTPS } else { &Scheme::HTTP };
         let host = head::check(request, scheme, &client.signals)?;
@@ -439,6 +449,12 @@ impl Service {
                 Err(method_not_allowed(&parts.method, self.routes[route].allow()))
             }
             RouteMatch::NotFound if self.dialect == Dialect::Consul => Err(dialect::not_served()),
+            RouteMatch::NotFound if ETCD_PATHS.iter().any(|path| parts.uri.path().starts_with(path)) => {
+                Err(Problem::new(
+                    Kind::NotImplemented,
+                    "Quoring serves etcd's API only by gRPC, and has no JSON gateway; use etcdctl or a gRPC client",
+                ))
+            }
             RouteMatch::NotFound if has_empty_name(self.routes, parts.uri.path()) => {
                 Err(Problem::invalid("a name in the path is empty; names have 1 to 1,024 bytes"))
             }

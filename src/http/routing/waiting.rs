@@ -15,6 +15,7 @@ use crate::{
     cluster::router::watch::Waker,
     http::{
         backend::Backend,
+        context::Gateway,
         error::Problem,
         server::signals::Signals,
         wait_limits::{self, WaitKind, WaitPermit},
@@ -56,14 +57,24 @@ impl Waiting {
     /// Counts a request among the waiters. The caller checks its token afterwards.
     pub(crate) fn begin(call: &mut Call, kind: WaitKind) -> Result<Self, Problem> {
         let signals = call.wait_context.take().map(|wait_context| wait_context.signals).unwrap_or_default();
-        let permit = call.gateway.wait_limits.enter(kind, call.caller.id(), signals.waiters.clone());
+        Self::enter(&call.gateway, &call.caller, signals, kind)
+    }
+
+    /// Does the same for a request that has no route.
+    pub(crate) fn enter(
+        gateway: &Gateway,
+        caller: &Caller,
+        signals: Arc<Signals>,
+        kind: WaitKind,
+    ) -> Result<Self, Problem> {
+        let permit = gateway.wait_limits.enter(kind, caller.id(), signals.waiters.clone());
         // The refused client would keep its connection, and many of them would leave none for other requests.
         let permit = permit.inspect_err(|_| signals.set_body_unread(true))?;
-        signals.set_waiting(Some(call.gateway.wait_limits.clone()));
+        signals.set_waiting(Some(gateway.wait_limits.clone()));
         if kind == WaitKind::Request {
             metrics::gauge!(HTTP_REQUESTS_IN_FLIGHT).decrement(1.0);
         }
-        let (stopping, epochs) = (call.gateway.shutting_down.subscribe(), call.gateway.backend.epochs());
+        let (stopping, epochs) = (gateway.shutting_down.subscribe(), gateway.backend.epochs());
         Ok(Self { permit, kind, signals, stopping, epochs, ends_connection: false })
     }
 

@@ -17,7 +17,10 @@ use tokio::{
     time::timeout,
 };
 
-use super::{protocols::serve_connection, shared::Server};
+use super::{
+    protocols::serve_connection,
+    shared::{Grpc, Server},
+};
 use crate::{
     http::{address_limits::AddressLimit, context::Context, limits::DRAIN_TIMEOUT},
     runtime::{
@@ -42,7 +45,7 @@ pub(crate) struct ConnectionLimits {
     pub(crate) descriptors: u32,
 }
 
-/// Serves connections within these limits until `stop` is ready; `app` responds to their requests. Then it
+/// Serves connections within these limits until `stop` is ready; `app` and `grpc` answer them. Then it
 /// accepts no more connections, and lets the open ones end as [`Context::begin_shutdown`] describes; those
 /// still open after [`DRAIN_TIMEOUT`] are cut.
 pub(crate) async fn serve(
@@ -50,11 +53,11 @@ pub(crate) async fn serve(
     listener: TcpListener,
     tls: Option<Arc<Tls>>,
     context: Context,
-    app: Router,
+    (app, grpc): (Router, Grpc),
     stop: impl Future<Output = ()>,
 ) {
     let mut stop = pin!(stop);
-    let server = Server { gateway: Arc::clone(&context.0), tls, app };
+    let server = Server { gateway: Arc::clone(&context.0), tls, app, grpc };
     server.gateway.wait_limits.set_descriptors((limits.descriptors - limits.descriptors / 8) as usize);
     let reserve = AddressLimit::new(limits.reserved.min(limits.descriptors as usize / 8));
     let mut connections =

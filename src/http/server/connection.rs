@@ -174,7 +174,7 @@ impl<S> HttpStream<S> {
                 Problem::new(Kind::TooLarge, "the Content-Length is over the limit of all requests")
             }
             b"400" if fault == Some(Fault::Http2) => {
-                Problem::invalid("HTTP/2 needs TLS, and h2 in its handshake (ALPN); otherwise use HTTP/1.1")
+                Problem::invalid("HTTP/2 needs a new connection, and with TLS h2 in the handshake (ALPN)")
             }
             b"414" => uri_too_long(),
             b"431" if line_too_long => uri_too_long(),

@@ -13,7 +13,7 @@ use crate::http::limits::MAX_HEAD_BYTES;
 const MAX_CONTENT_LENGTH: u64 = u64::MAX - 2;
 
 /// The first line of an HTTP/2 connection (RFC 9113, section 3.4).
-const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0";
+pub(super) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0";
 
 /// A fault in a request that hyper does not report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

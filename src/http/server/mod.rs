@@ -5,6 +5,7 @@ pub(super) mod accept;
 pub(super) mod connection;
 mod framing;
 pub(super) mod http2;
+pub(super) mod piece;
 mod protocols;
 pub(super) mod shared;
 pub(super) mod signals;

@@ -1,19 +1,21 @@
 //! Serves one connection, from its first byte on, with or without TLS. A connection of another node, which
 //! says so in its TLS handshake, goes to the node.
 
-use std::{net::SocketAddr, pin::pin, sync::Arc};
+use std::{net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use hyper::{Request, body::Incoming, header::HeaderValue, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
+    io::{AsyncRead, AsyncWrite, Interest},
     net::TcpStream,
+    time::sleep,
 };
 use tower_service::Service as _;
 
 use super::{
     connection::{HttpStream, Unread},
+    framing::HTTP2_PREFACE,
     http2,
     shared::Server,
     signals::{ClientConnection, Security},
@@ -54,14 +56,14 @@ async fn negotiate(server: Server, socket: TcpStream, addr: SocketAddr, reserved
         subject: None,
         signals: Arc::default(),
     };
-    let Some(tls) = &server.tls else { return Some(serve_http1(server, socket, client).boxed()) };
+    let Some(tls) = &server.tls else { return serve_plain(server, socket, client).await };
     let first = server.unless_idle(reserved, first_byte(&socket)).await?.ok()?;
     let accepted = Box::pin(tls.accept(first, socket)).await;
     match accepted.inspect_err(|error| tracing::debug!(%addr, %error, "accept a TLS connection")).ok()? {
-        Accepted::Plain(socket) => Some(serve_http1(server, socket, client).boxed()),
+        Accepted::Plain(socket) => serve_plain(server, socket, client).await,
         Accepted::Refused(socket) => {
             let client = ClientConnection { security: Security::Missing, ..client };
-            Some(serve_http1(server, socket, client).boxed())
+            serve_plain(server, socket, client).await
         }
         Accepted::Client(stream, trust) => Some(serve_tls(server, stream, trust, client)),
         Accepted::Node(stream) => {
@@ -72,14 +74,40 @@ async fn negotiate(server: Server, socket: TcpStream, addr: SocketAddr, reserved
     }
 }
 
+/// Serves a client without TLS by the protocol that it begins to speak.
+async fn serve_plain(server: Server, socket: TcpStream, client: ClientConnection) -> Option<Serving> {
+    if !server.unless_idle(client.reserved, begins_http2(&socket)).await?.ok()? {
+        return Some(serve_http1(server, socket, client).boxed());
+    }
+    socket.limit_unsent();
+    Some(http2::serve(server, Box::new(socket), client).boxed())
+}
+
+/// Returns whether the first line of a connection is that of HTTP/2, and leaves it unread.
+async fn begins_http2(socket: &TcpStream) -> std::io::Result<bool> {
+    let (mut line, mut pause) = ([0; HTTP2_PREFACE.len()], Duration::from_millis(1));
+    loop {
+        let length = socket.peek(&mut line).await?;
+        let is_undecided = (1..line.len()).contains(&length) && HTTP2_PREFACE.starts_with(&line[..length]);
+        if !is_undecided || socket.ready(Interest::READABLE).await?.is_read_closed() {
+            return Ok(line == HTTP2_PREFACE);
+        }
+        // A socket with unread bytes is always ready, so only time can be waited for.
+        sleep(pause).await;
+        pause += pause / 4;
+    }
+}
+
 /// Serves a client by the protocol that it has chosen in its handshake, as long as its certificate counts.
 fn serve_tls(server: Server, stream: TlsStream, trust: Trust, client: ClientConnection) -> Serving {
     let (addr, revoked) = (client.addr, trust.revoked(&stream));
-    let client = ClientConnection { security: Security::Tls, subject: common_name(&stream), ..client };
+    // A certificate without a name must not get the keyspace of the clients without a certificate.
+    let subject = stream.get_ref().1.peer_certificates().map(|_| common_name(&stream).unwrap_or_default());
+    let client = ClientConnection { security: Security::Tls, subject, ..client };
     let serving = if is_http2(&stream) {
         // A steady reader of an event stream must not seem to have stalled.
         stream.limit_unsent();
-        http2::serve(server, stream, client).boxed()
+        http2::serve(server, Box::new(stream), client).boxed()
     } else {
         serve_http1(server, stream, client).boxed()
     };

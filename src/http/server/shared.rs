@@ -3,8 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::Router;
+use futures_util::future::BoxFuture;
+use h2::{RecvStream, server::SendResponse};
+use hyper::Request;
 use tokio::time::{sleep, timeout};
 
+use super::{piece::Piece, signals::ClientConnection};
 use crate::{
     http::{
         context::Gateway,
@@ -13,12 +17,20 @@ use crate::{
     runtime::tls::Tls,
 };
 
+/// Serves a gRPC call until it has ended.
+pub(crate) type Grpc = Arc<
+    dyn Fn(Arc<ClientConnection>, Request<RecvStream>, SendResponse<Piece>) -> BoxFuture<'static, ()>
+        + Send
+        + Sync,
+>;
+
 /// What every connection needs; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Server {
     pub(crate) gateway: Arc<Gateway>,
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) app: Router,
+    pub(crate) grpc: Grpc,
 }
 
 impl Server {

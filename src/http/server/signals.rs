@@ -36,7 +36,8 @@ pub(crate) struct ClientConnection {
     /// How long the connection may be idle, as the `Keep-Alive` header says it.
     pub(crate) keep_alive: HeaderValue,
     pub(crate) security: Security,
-    /// The common name in the client's certificate, which TLS has verified.
+    /// The common name in the client's certificate, which TLS has verified. It is empty unless the
+    /// certificate has exactly one.
     pub(crate) subject: Option<Arc<str>>,
     /// The signals to the stream under the connection.
     pub(crate) signals: Arc<Signals>,
@@ -55,6 +56,8 @@ pub(crate) struct Signals {
     pub(super) last_request: AtomicU64,
     /// Whether that fault is a `#` in the request line.
     pub(super) fragment: AtomicBool,
+    /// Whether nothing has looked for a `#`, because the connection is one for gRPC.
+    pub(crate) is_unguarded: bool,
     pub(super) response_holds_memory: AtomicBool,
     /// Whether the request waits, or is an event stream. It then has to learn when its client leaves.
     pub(super) is_waiting: AtomicBool,
@@ -74,10 +77,11 @@ pub(crate) struct Signals {
 
 impl Signals {
     /// Returns the signals of an HTTP/2 stream, which carries one request.
-    pub(super) fn of_stream(&self, has_fragment: bool) -> Arc<Self> {
+    pub(crate) fn of_stream(&self, has_fragment: Option<bool>) -> Arc<Self> {
         Arc::new(Self {
             last_request: 1.into(),
-            fragment: has_fragment.into(),
+            fragment: (has_fragment == Some(true)).into(),
+            is_unguarded: has_fragment.is_none(),
             waiters: self.waiters.clone(),
             ..Self::default()
         })

@@ -142,8 +142,9 @@ async fn every_route_admits_the_callers_of_the_matrix() {
             let response = server.ask(secret, &request, &body).await;
             let is_refused = matches!(response.status, 401 | 403);
             // The model has no nodes to ask for their reports.
-            let asks_nodes =
-                ["/diagnosis", "/events", "/history", "/debug"].iter().any(|it| label.contains(it));
+            let asks_nodes = ["/diagnosis", "/events", "/history", "/debug", "/keyspaces"]
+                .iter()
+                .any(|it| label.contains(it));
             let is_served = response.status < 500 || (asks_nodes && response.status == 503);
             assert!(is_served && response.status != 429, "{label}: {}", response.text());
             assert!(!is_refused || server.model.proposals() == proposals, "{label}");

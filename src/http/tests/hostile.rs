@@ -102,7 +102,8 @@ async fn a_request_is_framed_in_one_way_or_refused() {
         (format!("{get}Host: [::1]:80\r\n\r\n"), vec![200, 200]),
         // HTTP/1.0 has no Host; its connections end with the response.
         ("GET /readyz HTTP/1.0\r\n\r\n".into(), vec![200]),
-        ("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".into(), vec![400]),
+        // Only the first bytes of a connection can begin HTTP/2.
+        ("\r\nPRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".into(), vec![400]),
         (format!("{put}Content-Length: 18446744073709551615\r\n\r\n"), vec![413]),
         (format!("{put}Content-Length: 18446744073709551614\r\n\r\n"), vec![413]),
         (format!("{put}Content-Length: 18446744073709551613\r\n\r\n"), vec![413]),

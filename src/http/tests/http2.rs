@@ -48,6 +48,7 @@ impl Client {
         let gateway = Arc::clone(&server.gateway);
         let shared = shared::Server {
             app: app(ROUTES, crate::http::consul::ROUTES, Arc::clone(&gateway)),
+            grpc: crate::http::etcd::service(Arc::clone(&gateway)),
             gateway,
             tls: None,
         };
@@ -59,7 +60,7 @@ impl Client {
             subject: None,
             signals: Arc::default(),
         };
-        let served = tokio::spawn(http2::serve(shared, far, connection));
+        let served = tokio::spawn(http2::serve(shared, Box::new(far), connection));
         let mut client = Self { codec: Codec::new(near), stream: 1, served };
         assert!(matches!(client.next().await, Some(Frame::Settings(_))));
         client.codec.get_mut().write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
@@ -94,7 +95,7 @@ impl Client {
         self.send(settings).await;
     }
 
-    /// Begins a request. Only a PUT and a PATCH have a body.
+    /// Begins a request. Only a PUT, a PATCH and a POST have a body.
     async fn begin(&mut self, method: &str, path: &str, headers: &[(&str, &str)]) {
         self.stream += 2;
         let mut pseudo =
@@ -102,7 +103,7 @@ impl Client {
         pseudo.path = Some(BytesStr::try_from(Bytes::from(path.to_owned())).unwrap());
         let fields = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
         let mut head = Headers::new(self.stream.into(), pseudo, fields.collect());
-        if !matches!(method, "PUT" | "PATCH") {
+        if !matches!(method, "PUT" | "PATCH" | "POST") {
             head.set_end_stream();
         }
         self.send(head).await;
@@ -414,4 +415,24 @@ async fn a_poll_ends_its_connection_only_on_a_crowded_node() {
         settle().await;
     }
     client.ends_within(SHUTDOWN_IDLE_TIMEOUT).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_grpc_connection_reaches_no_route_and_lasts_while_it_answers_pings() {
+    let (server, mut client) = start().await;
+    let grpc = ("content-type", "application/grpc");
+    let unserved = client.ask("POST", "/etcdserverpb.Auth/AuthEnable", &[grpc]).await;
+    let of_page = client.ask("POST", "/etcdserverpb.KV/Put", &[grpc, ("origin", "https://localhost")]).await;
+    assert_eq!((unserved.header("grpc-status"), of_page.header("grpc-status")), (Some("12"), Some("7")));
+    client.ask("GET", "/v3/kv/range", &[]).await.problem(501);
+    client.ask("DELETE", "/data/t/r#2/c", &[]).await.problem(421);
+    assert_eq!(server.model.proposals(), 0);
+
+    let until = Instant::now() + 4 * Duration::from_millis(DEFAULT_IDLE_TIMEOUT_MS);
+    while Instant::now() < until {
+        if let Frame::Ping(ping) = client.next().await.expect("the connection is open") {
+            client.send(Ping::pong(ping.into_payload())).await;
+        }
+    }
+    client.ends_within(2 * GRPC_PING_INTERVAL).await;
 }

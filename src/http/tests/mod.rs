@@ -167,9 +167,10 @@ impl Server {
         let gateway = Arc::clone(&context.0);
         let limits = ConnectionLimits { data: connections.0, reserved: connections.1, descriptors: u32::MAX };
         let app = app(ROUTES, crate::http::consul::ROUTES, Arc::clone(&gateway));
+        let grpc = crate::http::etcd::service(Arc::clone(&gateway));
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(async move {
-            accept::serve(limits, listener, None, context, app, async {
+            accept::serve(limits, listener, None, context, (app, grpc), async {
                 // A test that ends drops its sender, which means to stop as well.
                 let _ = stopped.await;
             })

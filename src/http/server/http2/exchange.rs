@@ -9,7 +9,7 @@ use std::{
 };
 
 use axum::{Router, response::Response};
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use h2::{Reason, RecvStream, SendStream, server::SendResponse};
 use http_body_util::BodyExt as _;
 use hyper::{
@@ -19,10 +19,7 @@ use hyper::{
     http::request::Parts,
 };
 use parking_lot::Mutex;
-use tokio::{
-    sync::oneshot,
-    time::{Instant, timeout},
-};
+use tokio::time::{Instant, timeout};
 use tower_service::Service as _;
 
 use crate::{
@@ -31,7 +28,10 @@ use crate::{
             LINGER_TIMEOUT, MIN_HTTP2_STREAMED_BYTES, MIN_READ_WINDOW_BYTES, PRESSED_STALL_TIMEOUT,
             WRITE_STALL_TIMEOUT,
         },
-        server::signals::{ClientConnection, Signals},
+        server::{
+            piece::Piece,
+            signals::{ClientConnection, Signals},
+        },
     },
     runtime::clock,
 };
@@ -134,8 +134,8 @@ async fn write(
     is_last: bool,
     signals: &Signals,
 ) -> Result<(), h2::Error> {
-    let (_held, mut released) = oneshot::channel();
-    sending.send_data(Piece { bytes, _held }, is_last)?;
+    let (piece, mut released) = Piece::watched(bytes);
+    sending.send_data(piece, is_last)?;
     let since = Instant::now();
     let patience = if signals.is_waiting.load(Relaxed) { PRESSED_STALL_TIMEOUT } else { WRITE_STALL_TIMEOUT };
     while timeout(patience, &mut released).await.is_err() {
@@ -145,26 +145,6 @@ async fn write(
         }
     }
     Ok(())
-}
-
-/// Bytes of a response that report when they are dropped.
-pub(super) struct Piece {
-    bytes: Bytes,
-    _held: oneshot::Sender<()>,
-}
-
-impl Buf for Piece {
-    fn remaining(&self) -> usize {
-        self.bytes.len()
-    }
-
-    fn chunk(&self) -> &[u8] {
-        &self.bytes
-    }
-
-    fn advance(&mut self, count: usize) {
-        self.bytes.advance(count);
-    }
 }
 
 /// Both directions of a stream.

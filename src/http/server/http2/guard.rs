@@ -2,7 +2,8 @@
 //!
 //! h2 cuts a path off at a `#` and does not report it, so that `DELETE /data/t/row#2/c` would remove the
 //! whole row. The guard therefore decodes a copy of the frames first. It uses h2's own decoder with the same
-//! settings, so the two cannot read a head differently.
+//! settings, so the two cannot read a head differently. A connection that begins with a gRPC call does without
+//! that decoder, which would nearly double its memory, and therefore reaches no route.
 //!
 //! The guard also ends a connection whose client does not read.
 
@@ -27,19 +28,33 @@ use crate::http::limits::{MAX_HTTP2_HEAD_BYTES, MAX_HTTP2_UNANSWERED, WRITE_STAL
 /// Bytes before a client's first frame (RFC 9113, section 3.4); h2 checks them.
 const PREFACE_BYTES: usize = 24;
 
-/// The streams whose path has a `#`; `None` once the frames cannot be followed any more.
-pub(crate) struct Findings(Mutex<Option<BTreeSet<u32>>>);
+/// What the guard has found.
+pub(crate) struct Findings {
+    /// The streams whose path has a `#`; `None` once the frames cannot be followed any more.
+    fragments: Mutex<Option<BTreeSet<u32>>>,
+    /// `None` once it has been dismissed.
+    decoder: Mutex<Option<Box<Decoder>>>,
+}
+
+type Decoder = Codec<Join<Copied, Sink>, Bytes>;
 
 impl Default for Findings {
     fn default() -> Self {
-        Self(Mutex::new(Some(BTreeSet::new())))
+        let mut decoder = Box::new(Codec::new(join(Copied::default(), sink())));
+        decoder.set_max_recv_header_list_size(MAX_HTTP2_HEAD_BYTES);
+        Self { fragments: Mutex::new(Some(BTreeSet::new())), decoder: Mutex::new(Some(decoder)) }
     }
 }
 
 impl Findings {
     /// Returns whether the path of a new stream has a `#`, if that is known.
     pub(crate) fn has_fragment(&self, stream: StreamId) -> Option<bool> {
-        Some(self.0.lock().as_mut()?.remove(&stream.as_u32()))
+        Some(self.fragments.lock().as_mut()?.remove(&stream.as_u32()))
+    }
+
+    /// Stops following the frames.
+    pub(super) fn dismiss(&self) {
+        (*self.fragments.lock(), *self.decoder.lock()) = (None, None);
     }
 }
 
@@ -48,7 +63,6 @@ pub(crate) struct Guard<'f, S> {
     socket: S,
     findings: &'f Findings,
     preface_left: usize,
-    decoder: Box<Codec<Join<Copied, Sink>, Bytes>>,
     /// Heads since everything was last written. h2 keeps a stream until its last frame is, even a reset one.
     unanswered: usize,
     /// Set while bytes wait for the client.
@@ -57,19 +71,19 @@ pub(crate) struct Guard<'f, S> {
 
 impl<'f, S> Guard<'f, S> {
     pub(crate) fn new(socket: S, findings: &'f Findings) -> Self {
-        let mut decoder = Box::new(Codec::new(join(Copied::default(), sink())));
-        decoder.set_max_recv_header_list_size(MAX_HTTP2_HEAD_BYTES);
-        Self { socket, findings, preface_left: PREFACE_BYTES, decoder, unanswered: 0, stalled: None }
+        Self { socket, findings, preface_left: PREFACE_BYTES, unanswered: 0, stalled: None }
     }
 
     /// Decodes the bytes that h2 is about to get.
     fn inspect(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let mut findings = self.findings.0.lock();
+        let mut decoder = self.findings.decoder.lock();
+        let Some(decoder) = decoder.as_mut() else { return Ok(()) };
+        let mut findings = self.findings.fragments.lock();
         let fragments = findings.as_mut().ok_or(io::ErrorKind::InvalidData)?;
         let preface = self.preface_left.min(bytes.len());
         self.preface_left -= preface;
-        self.decoder.get_mut().reader_mut().0.extend_from_slice(&bytes[preface..]);
-        while let Some(frame) = self.decoder.next().now_or_never() {
+        decoder.get_mut().reader_mut().0.extend_from_slice(&bytes[preface..]);
+        while let Some(frame) = decoder.next().now_or_never() {
             match frame {
                 Some(Ok(Frame::Headers(mut head))) => {
                     if head.pseudo_mut().path.as_ref().is_some_and(|path| path.contains('#')) {

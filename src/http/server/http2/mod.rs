@@ -1,5 +1,8 @@
-//! HTTP/2 (RFC 9113), for clients that choose it in their TLS handshake. The same app responds as over
-//! HTTP/1.1, within the same limits.
+//! HTTP/2 (RFC 9113), for clients that choose it in their TLS handshake, or begin with it in plain text. The
+//! same app responds as over HTTP/1.1, within the same limits.
+//!
+//! A gRPC call has a service and limits of its own. It runs in its connection's task, so that all answers which
+//! are ready leave in one write.
 //!
 //! This module uses h2 without hyper, which takes an upload that is reset with `NO_ERROR` for a whole one,
 //! and cannot give up on a response that is not read.
@@ -8,114 +11,190 @@
 //! stream or closed the connection. Resets therefore start no additional work (CVE-2023-44487).
 //! A request that waits counts against the limits on waiters instead, and ends with its stream.
 
+mod cork;
 mod exchange;
 pub(in crate::http) mod guard;
 
-use std::{future::poll_fn, pin::pin};
+use std::{future::poll_fn, pin::pin, sync::Arc};
 
-use h2::{Reason, server::Connection};
+use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
+use h2::{Ping, PingPong, Reason, RecvStream, server::Connection};
+use hyper::{Method, Request, header::CONTENT_TYPE};
 use tokio::{
-    io::{self, AsyncRead, AsyncReadExt as _, AsyncWrite},
-    task::JoinSet,
-    time::{Instant, sleep_until, timeout},
+    io::{self, AsyncReadExt as _},
+    task::{JoinSet, coop::unconstrained},
+    time::{Instant, sleep, timeout},
 };
 
 use self::{
-    exchange::Piece,
+    cork::{Cork, Socket},
     guard::{Findings, Guard},
 };
-use super::{shared::Server, signals::ClientConnection};
+use super::{
+    piece::Piece,
+    shared::Server,
+    signals::{ClientConnection, Security},
+};
 use crate::http::limits::{
-    HTTP2_WINDOW_BYTES, LINGER_BYTES, LINGER_TIMEOUT, MAX_CONNECTION_BUFFER_BYTES, MAX_HTTP2_HEAD_BYTES,
-    MAX_HTTP2_RUNNING, MAX_HTTP2_STREAMS, SHUTDOWN_IDLE_TIMEOUT,
+    GRPC_PING_INTERVAL, HTTP2_SMALL_FRAMES_BYTES, HTTP2_WINDOW_BYTES, LINGER_BYTES, LINGER_TIMEOUT,
+    MAX_CONNECTION_BUFFER_BYTES, MAX_HTTP2_HEAD_BYTES, MAX_HTTP2_RUNNING, MAX_HTTP2_STREAMS,
+    MAX_HTTP2_UNANSWERED, SHUTDOWN_IDLE_TIMEOUT,
 };
 
+/// The work of a connection.
+#[derive(Default)]
+struct Running {
+    /// A task returns whether its request has waited.
+    requests: JoinSet<bool>,
+    calls: FuturesUnordered<BoxFuture<'static, ()>>,
+}
+
+impl Running {
+    fn count(&self) -> usize {
+        self.requests.len() + self.calls.len()
+    }
+
+    /// Runs the calls until one has ended, or a request has. They do not use up the task's turn, because the
+    /// socket could then not be written.
+    async fn next_end(&mut self) -> Option<bool> {
+        tokio::select! {
+            biased;
+            Some(()) = unconstrained(self.calls.next()) => Some(false),
+            Some(has_waited) = self.requests.join_next() => Some(has_waited.unwrap_or(false)),
+            else => None,
+        }
+    }
+}
+
 /// Serves a connection until it has ended, and all its requests have.
-pub(in crate::http) async fn serve<S>(server: Server, mut socket: S, client: ClientConnection)
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    let (findings, mut running) = (Findings::default(), JoinSet::new());
+pub(in crate::http) async fn serve(server: Server, socket: Box<dyn Socket>, client: ClientConnection) {
+    let (socket, client) = (Cork::new(socket), Arc::new(client));
+    let (findings, mut running) = (Findings::default(), Running::default());
     let preface = h2::server::Builder::new()
         .max_concurrent_streams(MAX_HTTP2_STREAMS as u32)
         .max_pending_accept_reset_streams(MAX_HTTP2_STREAMS)
         .max_header_list_size(MAX_HTTP2_HEAD_BYTES as u32)
         .initial_window_size(MAX_CONNECTION_BUFFER_BYTES as u32)
         .initial_connection_window_size(HTTP2_WINDOW_BYTES)
-        .handshake(Guard::new(&mut socket, &findings));
+        .data_frame_budget(HTTP2_SMALL_FRAMES_BYTES)
+        .handshake(Guard::new(&socket, &findings));
     let served = match server.unless_idle(client.reserved, Box::pin(preface)).await {
-        Some(Ok(connection)) => Box::pin(accept(&server, &client, connection, &findings, &mut running)).await,
+        Some(Ok(mut connection)) => {
+            accept(&server, &client, &mut connection, &socket, &findings, &mut running).await
+        }
         Some(Err(error)) => Err(error),
         None => return,
     };
     if let Err(error) = served {
         tracing::debug!(addr = %client.addr, %error, "serve an HTTP/2 connection");
     }
-    // Closing with unread bytes would reset the connection, and destroy the last responses on their way.
-    let _ = timeout(LINGER_TIMEOUT, io::copy(&mut socket.take(LINGER_BYTES as u64), &mut io::sink())).await;
-    while running.join_next().await.is_some() {}
+    let linger = async move {
+        // Closing with unread bytes would reset the connection, and destroy the last responses on their way.
+        let mut rest = (&socket).take(LINGER_BYTES as u64);
+        let _ = timeout(LINGER_TIMEOUT, io::copy(&mut rest, &mut io::sink())).await;
+    };
+    tokio::join!(linger, async { while running.next_end().await.is_some() {} });
 }
 
-/// Starts a task for each request, until the connection ends or has been idle for too long. A task returns
-/// whether its request has waited.
-async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+/// Starts the work of each request, until the connection ends or has been idle for too long.
+async fn accept(
     server: &Server,
-    client: &ClientConnection,
-    mut connection: Connection<S, Piece>,
+    client: &Arc<ClientConnection>,
+    connection: &mut Connection<Guard<'_, &Cork>, Piece>,
+    socket: &Cork,
     findings: &Findings,
-    running: &mut JoinSet<bool>,
+    running: &mut Running,
 ) -> Result<(), h2::Error> {
-    let mut idle_timeout = server.idle_limit(client.reserved);
-    let mut shutdown = pin!(server.shutdown_requested());
+    let (mut idle_timeout, mut idle_since) = (server.idle_limit(client.reserved), Instant::now());
+    let (mut shutdown, mut timer) = (pin!(server.shutdown_requested()), pin!(sleep(idle_timeout)));
     let (mut is_shutting_down, mut was_used, mut crowds_others) = (false, false, false);
+    // A client of gRPC connects to all nodes long before it calls them, and again whenever one closes.
+    let mut is_for_grpc = client.security == Security::None || client.subject.is_some();
+    let mut pings = connection.ping_pong();
     let mut go_away_at: Option<Instant> = None;
     loop {
         // A new connection gets to send a request, as over HTTP/1.1.
-        if (is_shutting_down || client.reserved || crowds_others) && was_used && go_away_at.is_none() {
+        let has_to_go = is_shutting_down || client.reserved || crowds_others;
+        if has_to_go && was_used && go_away_at.is_none() {
             connection.graceful_shutdown();
             (go_away_at, idle_timeout) = (Some(Instant::now()), SHUTDOWN_IDLE_TIMEOUT);
         }
+        let (is_kept, is_idle) = (is_for_grpc && !has_to_go, running.count() == 0);
+        if is_idle && !is_kept {
+            timer.as_mut().reset(idle_since + idle_timeout);
+        }
         let (request, mut respond) = tokio::select! {
             biased;
-            () = shutdown.as_mut(), if !is_shutting_down => {
-                (is_shutting_down, idle_timeout) = (true, SHUTDOWN_IDLE_TIMEOUT);
-                continue;
-            }
-            Some(has_waited) = running.join_next() => {
+            Some(has_waited) = running.next_end() => {
                 // After its wait, the connection would take the place of one that works.
-                crowds_others |= has_waited.unwrap_or(false) && server.gateway.wait_limits.is_crowded();
+                crowds_others |= has_waited && server.gateway.wait_limits.is_crowded();
+                if running.count() == 0 {
+                    idle_since = Instant::now();
+                }
                 continue;
             }
-            () = sleep_until(Instant::now() + idle_timeout), if running.is_empty() => break,
-            accepted = connection.accept() => match accepted {
+            () = shutdown.as_mut(), if !is_shutting_down => {
+                (is_shutting_down, idle_timeout, idle_since) = (true, SHUTDOWN_IDLE_TIMEOUT, Instant::now());
+                continue;
+            }
+            accepted = poll_fn(|cx| socket.gather(cx, |cx| connection.poll_accept(cx))) => match accepted {
                 Some(accepted) => accepted?,
                 None => return Ok(()),
             },
-        };
-        was_used = true;
-        let ignores_go_away = go_away_at.is_some_and(|at| at.elapsed() > SHUTDOWN_IDLE_TIMEOUT);
-        let permit = server.gateway.http2_requests.take(client.addr.ip());
-        // Each connection may have one request, so that probes get through.
-        let has_room = running.is_empty() || (permit.is_some() && running.len() < MAX_HTTP2_RUNNING);
-        match findings.has_fragment(respond.stream_id()) {
-            Some(has_fragment) if has_room && !ignores_go_away => {
-                let signals = client.signals.of_stream(has_fragment);
-                *signals.share.lock() = permit;
-                let client = ClientConnection { signals: signals.clone(), ..client.clone() };
-                let serving = exchange::serve(server.app.clone(), client, request, respond);
-                running.spawn(async move {
-                    serving.await;
-                    signals.share.lock().take();
-                    signals.has_waited()
-                });
+            () = timer.as_mut(), if is_idle || is_kept => {
+                let gives_way = is_idle && idle_since.elapsed() >= idle_timeout && server.gateway.wait_limits.is_crowded();
+                if !is_kept || gives_way || !pings.as_mut().is_some_and(ping_again) {
+                    break;
+                }
+                timer.as_mut().reset(Instant::now() + GRPC_PING_INTERVAL);
+                continue;
             }
-            _ => respond.send_reset(Reason::REFUSED_STREAM),
+        };
+        let is_call = is_grpc(&request);
+        if !std::mem::replace(&mut was_used, true) {
+            is_for_grpc = is_call;
+            if is_for_grpc {
+                findings.dismiss();
+            }
         }
-        if running.is_empty() {
+        let has_fragment = findings.has_fragment(respond.stream_id());
+        let permit = if is_call { None } else { server.gateway.http2_requests.take(client.addr.ip()) };
+        // Each connection may have one request, so that probes get through.
+        let has_room = is_idle || ((is_call || permit.is_some()) && running.count() < MAX_HTTP2_RUNNING);
+        let ignores_go_away = go_away_at.is_some_and(|at| at.elapsed() > SHUTDOWN_IDLE_TIMEOUT);
+        if !has_room || ignores_go_away || (has_fragment.is_none() && !is_for_grpc) {
+            respond.send_reset(Reason::REFUSED_STREAM);
+        } else if is_call {
+            running.calls.push((server.grpc)(client.clone(), request, respond));
+        } else {
+            let signals = client.signals.of_stream(has_fragment);
+            *signals.share.lock() = permit;
+            let client = ClientConnection { signals: signals.clone(), ..ClientConnection::clone(client) };
+            let serving = exchange::serve(server.app.clone(), client, request, respond);
+            running.requests.spawn(async move {
+                serving.await;
+                signals.share.lock().take();
+                signals.has_waited()
+            });
+        }
+        // The guard counts the unanswered requests of other connections.
+        if running.count() == 0 || (is_for_grpc && connection.num_wired_streams() > MAX_HTTP2_UNANSWERED) {
             break;
         }
     }
     // This names the last request that was seen, so the client can repeat one that is just arriving.
     connection.abrupt_shutdown(Reason::NO_ERROR);
     timeout(LINGER_TIMEOUT, poll_fn(|cx| connection.poll_closed(cx))).await.unwrap_or(Ok(()))
+}
+
+/// Sends a ping. Returns false if the client has not answered the last one.
+fn ping_again(pings: &mut PingPong) -> bool {
+    let _pong = poll_fn(|cx| pings.poll_pong(cx)).now_or_never();
+    pings.send_ping(Ping::opaque()).is_ok()
+}
+
+fn is_grpc(request: &Request<RecvStream>) -> bool {
+    let suffix =
+        request.headers().get(CONTENT_TYPE).and_then(|it| it.as_bytes().strip_prefix(b"application/grpc"));
+    request.method() == Method::POST && matches!(suffix, Some(b"" | b"+proto" | [b';', ..]))
 }

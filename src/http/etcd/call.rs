@@ -1,0 +1,126 @@
+//! A call that has been admitted: who has sent it, to which keyspace, and what the caller may do there.
+
+use std::{sync::Arc, time::Duration};
+
+use quoring_api::ids::NodeId;
+use quoring_core::{
+    auth::{Caller, DataRight, Grant, Rights},
+    shard::etcd::{self, Revision},
+};
+use quoring_etcd::ResponseHeader;
+
+use super::{
+    method::Method,
+    share::{Share, TABLE_PREFIX},
+    status::Status,
+};
+use crate::http::{
+    audit::record::Audit, context::Gateway, quotas::account::Account, routing::access,
+    server::signals::ClientConnection,
+};
+
+/// The keyspace of a client that has neither a token nor a certificate.
+const DEFAULT_KEYSPACE: &str = "default";
+/// The term in every answer. A shard's own term begins anew after a merge, and clients expect none to fall.
+pub(super) const RAFT_TERM: u64 = 1;
+
+pub(super) struct Call<'c> {
+    pub(super) gateway: &'c Gateway,
+    pub(super) client: &'c ClientConnection,
+    pub(super) audit: &'c Audit,
+    pub(super) method: Method,
+    pub(super) caller: Caller,
+    pub(super) share: Arc<Share>,
+    pub(super) node: NodeId,
+    /// The time for the work of a unary call, or for one step of a stream.
+    pub(super) timeout: Duration,
+    /// Whether a stream ends when its shard has no leader.
+    pub(super) needs_leader: bool,
+}
+
+impl Call<'_> {
+    pub(super) fn header(&self, revision: Revision) -> ResponseHeader {
+        let (cluster_id, member_id) = (self.share.cluster_id, self.node.0);
+        ResponseHeader { cluster_id, member_id, revision, raft_term: RAFT_TERM }
+    }
+
+    /// Checks a permission by the token as it is now. Returns the token's account, if it has limits.
+    pub(super) fn authorize(&self, right: DataRight) -> Result<Option<Arc<Account>>, Status> {
+        let (mut caller, table) = (self.caller.clone(), &self.share.table);
+        access::renew(self.gateway, &mut caller).map_err(|problem| match self.caller.token() {
+            Some(_) => Status::from(problem),
+            None => Status::UNAVAILABLE.because("the cluster has begun to require tokens"),
+        })?;
+        access::check(
+            &caller,
+            |rights| rights.allows_table(right, table),
+            || format!("'{right}' on table {table:?}"),
+        )?;
+        Ok(self.gateway.accounts.of(&caller, &self.gateway.backend))
+    }
+}
+
+/// Returns the keyspace of a caller with the permissions of its token, and the common name of its certificate.
+pub(super) fn keyspace_of<'a>(
+    rights: Option<&'a Rights>,
+    subject: Option<&'a str>,
+) -> Result<&'a str, Status> {
+    let name = match rights {
+        Some(rights) => only_keyspace(rights).ok_or_else(|| {
+            Status::DENIED.because(
+                "the token needs permissions for exactly one whole table etcd/NAME; `quoring keyspace create` makes \
+                 such a token",
+            )
+        })?,
+        None => subject.unwrap_or(DEFAULT_KEYSPACE),
+    };
+    if etcd::is_name(name) {
+        return Ok(name);
+    }
+    Err(Status::DENIED.because(format!(
+        "the token's table or the certificate's common name gives '{name:.80}', which is no name of a keyspace"
+    )))
+}
+
+fn only_keyspace(rights: &Rights) -> Option<&str> {
+    let mut found = None;
+    for grant in rights.grants() {
+        if let Grant::Data { table, rows, can } = grant
+            && rows.is_all()
+            && !can.is_empty()
+            && (table.matches(TABLE_PREFIX) || table.as_str().starts_with(TABLE_PREFIX))
+        {
+            let name = table.as_str().strip_prefix(TABLE_PREFIX).filter(|name| !name.ends_with('*'))?;
+            if *found.get_or_insert(name) != name {
+                return None;
+            }
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use quoring_core::auth::Pattern;
+
+    use super::*;
+
+    #[test]
+    fn a_token_names_exactly_one_whole_keyspace() {
+        let of = |grants: &[(&str, &str)]| {
+            let grants = grants.iter().map(|(table, rows)| Grant::Data {
+                table: Pattern::new(*table).unwrap(),
+                rows: Pattern::new(*rows).unwrap(),
+                can: [DataRight::Read].into(),
+            });
+            keyspace_of(Some(&Rights::new(grants.collect()).unwrap()), Some("b")).ok().map(str::to_owned)
+        };
+        assert_eq!(of(&[("etcd/a", "*"), ("kv*", "*"), ("etcd/a", "*"), ("etcd/b", "x*")]).unwrap(), "a");
+        for other in ["*", "et*", "etcd/*", "etcd/a*", "etcd/b"] {
+            assert_eq!(of(&[("etcd/a", "*"), (other, "*")]), None, "{other}");
+        }
+        assert_eq!([of(&[]), of(&[("etcd/a", "x*")]), of(&[("etcd/a/b", "*")])], [None, None, None]);
+        let by_name = [None, Some("b"), Some("a b"), Some("")].map(|subject| keyspace_of(None, subject).ok());
+        assert_eq!(by_name, [Some("default"), Some("b"), None, None]);
+    }
+}

@@ -1,0 +1,267 @@
+//! The calls that send and receive at the same time: watches, and the renewals of leases. Both work in rounds,
+//! each of which takes all requests that have arrived.
+
+use std::{pin::pin, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, future::join_all};
+use prost::Message as _;
+use quoring_api::error::Error;
+use quoring_core::{
+    auth::DataRight,
+    shard::etcd::{Answer, Change},
+};
+use quoring_etcd::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{Instant, sleep},
+};
+
+use super::{
+    call::Call,
+    inbox::Inbox,
+    message::Message,
+    method::Method,
+    outbox::{Outbox, SENDING_BYTES},
+    requests,
+    share::{MIN_ETCD_WRITE_BYTES, Share},
+    status::Status,
+};
+use crate::{
+    cluster::router::etcd::{Failure, HISTORY_PAGE_BYTES, Order, WatchSpec, Watches},
+    http::{
+        limits::WRITE_STALL_TIMEOUT,
+        routing::waiting::{Interruption, Waiting},
+        wait_limits::{self, WaitKind},
+    },
+};
+
+/// The watches of one stream.
+const MAX_STREAM_WATCHES: usize = 10_000;
+/// The bytes of its keys for which a watch counts once more.
+const WATCH_UNIT_BYTES: usize = 512;
+/// The requests that one round takes.
+const MAX_ROUND_REQUESTS: usize = 128;
+/// The interval of the reports that `progress_notify` asks for.
+const PROGRESS_NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval at which a silent stream looks whether its token has expired.
+const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause after a round has failed.
+const ROUND_RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The memory for a page of history while it is read. Its last revision may have several large values.
+const BACKLOG_ROOM_BYTES: usize = 8 * HISTORY_PAGE_BYTES;
+
+/// Serves a stream until its client leaves, or it has to end.
+pub(super) async fn serve(call: &Call<'_>, inbox: Inbox<'_>, outbox: &mut Outbox<'_>) -> Result<(), Status> {
+    outbox.permit = Some(call.share.streams.take(1)?);
+    let signals = call.client.signals.of_stream(None);
+    let mut waiting = Waiting::enter(call.gateway, &call.caller, signals, WaitKind::Stream)?;
+    let right = if call.method == Method::Watch { DataRight::Read } else { DataRight::Write };
+    call.authorize(right)?;
+    outbox.open()?;
+    let interrupted = async {
+        loop {
+            let interruption = tokio::select! {
+                interruption = waiting.interrupted() => interruption,
+                () = sleep(TOKEN_CHECK_INTERVAL), if call.caller.token().is_some() => Interruption::NewMap,
+            };
+            match interruption {
+                Interruption::NewMap => drop(call.authorize(right)?),
+                Interruption::Stopping => return Err(Status::UNAVAILABLE.because("this node is stopping")),
+                Interruption::Displaced => return Err(Status::from(wait_limits::displaced())),
+                Interruption::Gone => return Err(Status::GONE),
+            }
+        }
+    };
+    let work = match call.method {
+        Method::Watch => watch(call, inbox, outbox).boxed(),
+        _ => keep_alive(call, inbox, outbox).boxed(),
+    };
+    tokio::select! {
+        biased;
+        ended = interrupted => ended,
+        ended = work => ended,
+    }
+}
+
+/// Returns a request and those that have arrived behind it. A token's rate slows its stream down, because a
+/// refusal would end all of the stream's watches.
+async fn gather(
+    call: &Call<'_>,
+    right: DataRight,
+    inbox: &mut Inbox<'_>,
+    first: Bytes,
+) -> Result<Vec<Bytes>, Status> {
+    let (account, mut bytes, mut requests) = (call.authorize(right)?, first.len(), vec![first]);
+    loop {
+        if let Some(account) = &account {
+            let mut has_waited = false;
+            while let Err(problem) = account.admit() {
+                sleep(problem.retry_after.unwrap_or(ROUND_RETRY_PAUSE)).await;
+                has_waited = true;
+            }
+            account.charge(requests.last().map_or(0, Bytes::len));
+            if has_waited {
+                return Ok(requests);
+            }
+        }
+        if requests.len() == MAX_ROUND_REQUESTS || bytes > MAX_ROUND_REQUESTS * WATCH_UNIT_BYTES {
+            return Ok(requests);
+        }
+        let Some(next) = inbox.next().now_or_never().transpose()?.flatten() else { return Ok(requests) };
+        bytes += next.len();
+        requests.push(next);
+    }
+}
+
+async fn keep_alive(call: &Call<'_>, mut inbox: Inbox<'_>, outbox: &mut Outbox<'_>) -> Result<(), Status> {
+    while let Some(first) = inbox.next().await? {
+        let mut ids = Vec::new();
+        for request in gather(call, DataRight::Write, &mut inbox, first).await? {
+            ids.push(LeaseKeepAliveRequest::decode(request)?.id);
+        }
+        let deadline = Instant::now() + call.timeout;
+        let turn = call.share.write_bytes.wait(ids.len() * MIN_ETCD_WRITE_BYTES, deadline).await?;
+        let renew = |id| call.share.keyspace.write(Change::Renew(id), 0, deadline).boxed();
+        let renewals: Vec<_> = ids.iter().copied().map(renew).collect();
+        let answers = join_all(renewals).await;
+        drop(turn);
+        for (id, answer) in ids.into_iter().zip(answers) {
+            let Answer::Lease(revision, lease) = answer? else { return Err(Status::unexpected()) };
+            let (header, ttl) = (Some(call.header(revision)), lease.map_or(0, |lease| lease.ttl));
+            outbox.add(Message::plain(&LeaseKeepAliveResponse { header, id, ttl })).await?;
+        }
+        outbox.flush().await?;
+    }
+    Ok(())
+}
+
+async fn watch(call: &Call<'_>, mut inbox: Inbox<'_>, outbox: &mut Outbox<'_>) -> Result<(), Status> {
+    let mut watches = Watches::new(call.share.keyspace.clone());
+    let mut tally = Tally { share: &call.share, count: 0, units_each: 1, units: call.share.watches.take(0)? };
+    let (mut is_open, mut wants_reports, mut report) = (true, false, pin!(sleep(PROGRESS_NOTIFY_INTERVAL)));
+    loop {
+        let listens = is_open && watches.counts().1 < MAX_ROUND_REQUESTS;
+        let request = tokio::select! {
+            biased;
+            () = report.as_mut(), if wants_reports => {
+                report.as_mut().reset(Instant::now() + PROGRESS_NOTIFY_INTERVAL);
+                watches.report();
+                continue;
+            }
+            request = inbox.next(), if listens => {
+                is_open = matches!(request, Ok(Some(_)));
+                request?
+            }
+            () = outbox.client_gone(), if !listens => return Err(Status::GONE),
+            () = watches.ready() => None,
+        };
+        if let Some(first) = request {
+            for request in gather(call, DataRight::Read, &mut inbox, first).await? {
+                let mut order = requests::order(request)?;
+                if let Order::Create(spec) = &order {
+                    wants_reports |= spec.wants_reports;
+                    if let Err(status) = tally.add(spec) {
+                        order = Order::Refuse(status.cause.into_owned());
+                    }
+                }
+                watches.order(order);
+            }
+        }
+        // A stream that is not read takes no events, so it holds none.
+        outbox.settle().await?;
+        match begin_round(call, &mut watches, outbox).await? {
+            Ok(()) => {
+                tally.set(watches.counts().0);
+                send_notices(call, &mut watches, outbox).await?;
+            }
+            Err(Failure::Failed(error)) if !call.needs_leader || matches!(error, Error::Busy(_)) => {
+                outbox.memory = None;
+                sleep(ROUND_RETRY_PAUSE).await;
+            }
+            Err(failure) => return Err(failure.into()),
+        }
+    }
+}
+
+/// Begins a round within the keyspace's share. The inner error is the shard's.
+async fn begin_round(
+    call: &Call<'_>,
+    watches: &mut Watches,
+    outbox: &mut Outbox<'_>,
+) -> Result<Result<(), Failure>, Status> {
+    let (share, mut _turn) = (&call.share, None);
+    if watches.is_behind() {
+        // Pages without an event for this stream would keep the connection's other calls waiting.
+        tokio::task::yield_now().await;
+        let deadline = Instant::now() + WRITE_STALL_TIMEOUT;
+        _turn = Some(share.backlog_reads.wait(1, deadline).await?);
+        outbox.memory = Some(share.events.wait(BACKLOG_ROOM_BYTES + SENDING_BYTES, deadline).await?);
+    } else if watches.counts().1 > 0 {
+        _turn = Some(share.rounds.wait(1, Instant::now() + WRITE_STALL_TIMEOUT).await?);
+    }
+    let begun = watches.begin_round(Instant::now() + call.timeout).await;
+    if let Some(memory) = &mut outbox.memory {
+        memory.shrink_to(watches.backlog_bytes() + SENDING_BYTES);
+    }
+    Ok(begun)
+}
+
+async fn send_notices(call: &Call<'_>, watches: &mut Watches, outbox: &mut Outbox<'_>) -> Result<(), Status> {
+    let mut next = watches.take();
+    // Most streams have no event in most rounds.
+    let account = if next.is_some() { call.authorize(DataRight::Read)? } else { None };
+    while let Some((revision, notice)) = next {
+        let message = Message::of_notice(call.header(revision), notice);
+        let pause = account.as_ref().map(|account| account.charge_stream(message.length()));
+        if let Some(pause) = pause.filter(|pause| !pause.is_zero()) {
+            outbox.flush().await?;
+            sleep(pause).await;
+        }
+        // If a compaction has taken the values, the client learns of it when it resumes.
+        let unsent = |status: Status| match status.kind {
+            Some(_) => {
+                Status::UNAVAILABLE.because(format!("events could not be sent ({})", status.message()))
+            }
+            None => status,
+        };
+        outbox.add(message).await.map_err(unsent)?;
+        next = watches.take();
+    }
+    outbox.flush().await
+}
+
+/// Counts the watches of a stream against their limits. Each counts as much as the stream's largest one.
+struct Tally<'c> {
+    share: &'c Share,
+    count: usize,
+    units_each: usize,
+    units: OwnedSemaphorePermit,
+}
+
+impl Tally<'_> {
+    fn add(&mut self, WatchSpec { span, .. }: &WatchSpec) -> Result<(), Status> {
+        if self.count >= MAX_STREAM_WATCHES {
+            return Err(Status::BUSY.because(format!("a stream has at most {MAX_STREAM_WATCHES} watches")));
+        }
+        let units_each = self.units_each.max(1 + (span.key.len() + span.end.len()) / WATCH_UNIT_BYTES);
+        self.units.merge(self.share.watches.take((self.count + 1) * units_each - self.units.num_permits())?);
+        self.units_each = units_each;
+        self.set(self.count + 1);
+        Ok(())
+    }
+
+    fn set(&mut self, count: usize) {
+        if count != self.count {
+            self.share.watch_gauge.increment(count as f64 - self.count as f64);
+            drop(self.units.split(self.units.num_permits().saturating_sub(count * self.units_each)));
+            self.count = count;
+        }
+    }
+}
+
+impl Drop for Tally<'_> {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
