@@ -12,6 +12,7 @@ mod calls;
 mod cluster;
 mod consul;
 pub mod etcd;
+mod etcd_cache;
 mod forward;
 pub mod leases;
 mod quotas;

@@ -23,7 +23,7 @@ use tokio::{
 };
 
 use super::{
-    etcd::{counts::Counts, feed::KeyspaceFeeds},
+    etcd_cache::{counts::Counts, feed::KeyspaceFeeds},
     quotas::ShardQuotas,
     transactions::Transactions,
     unresponsive::Unresponsive,

@@ -10,12 +10,12 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{
-    feed::{Batch, Failure, Feed},
-    keyspace::{Keyspace, unexpected},
-};
+use super::keyspace::{Keyspace, unexpected};
 use crate::cluster::{
-    router::watch::{BUSY_PAGE_CHANGES, BUSY_PAUSE, CHANGE_WAIT},
+    router::{
+        etcd_cache::feed::{Batch, Failure, Feed},
+        watch::{BUSY_PAGE_CHANGES, BUSY_PAUSE, CHANGE_WAIT},
+    },
     rpc::shard::Consistency,
 };
 

@@ -15,9 +15,9 @@ use quoring_core::{
 };
 use tokio::time::Instant;
 
-use super::feed::Failure;
 use crate::cluster::{
     router::{
+        etcd_cache::feed::Failure,
         requests::{ShardReply, ShardRequest, Target},
         shard_ref::ShardRef,
         state::Router,

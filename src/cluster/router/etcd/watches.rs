@@ -26,11 +26,8 @@ use std::{
 use quoring_core::shard::etcd::{Event, History, Refusal, Revision, Span, Status};
 use tokio::{sync::watch, time::Instant};
 
-use super::{
-    feed::{Batch, Failure, Feed},
-    follow::HISTORY_PAGE_BYTES,
-    keyspace::Keyspace,
-};
+use super::{follow::HISTORY_PAGE_BYTES, keyspace::Keyspace};
+use crate::cluster::router::etcd_cache::feed::{Batch, Failure, Feed};
 
 /// The id of a notice that is about no single watch.
 const NO_WATCH: i64 = -1;
@@ -121,9 +118,10 @@ pub struct Watches {
     orders: Vec<Order>,
     notices: VecDeque<(Revision, Notice)>,
     goal: Revision,
-    /// The keyspace's revision after the last order. No progress is lower.
+    /// The keyspace's revision after the last order.
     ordered_at: Revision,
-    owes_progress: bool,
+    /// The keyspace's revision at the oldest request for progress that has no answer yet.
+    owed_progress: Option<Revision>,
     /// The last watch that has had its turn in this round.
     cursor: Bound<i64>,
     /// What this round has read for the watches that the feed cannot serve.
@@ -147,7 +145,7 @@ impl Watches {
             notices: VecDeque::new(),
             goal: 0,
             ordered_at: 0,
-            owes_progress: false,
+            owed_progress: None,
             cursor: Bound::Unbounded,
             backlog: None,
             lag: None,
@@ -225,7 +223,7 @@ impl Watches {
     fn obey(&mut self, order: Order, status: &Status) {
         let refused = |why: &str| Notice::Refused(why.to_owned());
         let notice = match order {
-            Order::Progress => return self.owes_progress = true,
+            Order::Progress => return self.owed_progress = self.owed_progress.or(Some(status.revision)),
             Order::Cancel(id) if self.watches.remove(&id).is_none() => return,
             Order::Cancel(id) => Notice::Canceled { id, compacted: 0 },
             Order::Refuse(why) => Notice::Refused(why),
@@ -305,8 +303,10 @@ impl Watches {
         let positions = || self.watches.values().map(|watch| watch.position);
         (self.backlog, self.lag) = (None, positions().min().filter(|lowest| *lowest < goal));
         self.is_behind = self.lag.is_some_and(|lowest| lowest < feed.after());
-        let is_due = self.lag.is_none() && goal >= self.ordered_at && std::mem::take(&mut self.owes_progress);
+        self.owed_progress.take_if(|owed| self.lag.is_none() && *owed <= goal)?;
+        // A later request gets an answer of its own. Waiting for it would starve a client that keeps asking.
+        self.owed_progress = (goal < self.ordered_at).then_some(self.ordered_at);
         // A client would move a watch of the future back to the reported revision.
-        (is_due && positions().all(|position| position == goal)).then_some((goal, Notice::Progress(NO_WATCH)))
+        positions().all(|position| position == goal).then_some((goal, Notice::Progress(NO_WATCH)))
     }
 }

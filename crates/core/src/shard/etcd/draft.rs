@@ -1,5 +1,5 @@
-//! A keyspace as one request sees it, with the changes that are not applied yet. Only this file changes a key,
-//! so its record, its value, its history and its lease always agree.
+//! A keyspace as one request sees it, with the changes that are not applied yet. Only this file changes a
+//! key, so its record, its value, its history and its lease always agree.
 
 use std::{cell::Cell, ops::ControlFlow};
 

@@ -24,7 +24,8 @@ impl Draft<'_> {
             return Ok(page);
         }
         let (mut changes, mut bytes) = (0, 0);
-        let [from, to] = [first, page.reached + 1].map(|at| self.row.cell(Kind::Change).place((at, 0)));
+        let [from, to] =
+            [first, page.reached.saturating_add(1)].map(|at| self.row.cell(Kind::Change).place((at, 0)));
         self.scan(from, to, &mut |_, encoded| {
             let (key, record, old): Logged = layout::decode_cell(encoded)?;
             if record.place.1 == 0 && (changes >= HISTORY_PAGE_CHANGES || bytes > self.room_bytes.get()) {

@@ -71,7 +71,7 @@ pub(super) struct Head {
     /// The column at which the removal of all cells goes on, while the keyspace is being emptied.
     pub(super) emptied_to: Option<Bytes>,
     /// The id of the last restore.
-    pub(super) restore: u64,
+    pub(super) restore: Option<u64>,
 }
 
 impl Head {
@@ -93,7 +93,7 @@ impl Head {
             swept_to: (floor, 0),
             credited_to: floor,
             emptied_to: None,
-            restore: 0,
+            restore: None,
         }
     }
 

@@ -2,9 +2,9 @@
 //! [rule for lease time](crate::shard::leases::Pause).
 //!
 //! **A renewed lease keeps its keys.** The leader only proposes an end, and the entry checks the timer again.
-//! For example, the leader finds a lease over by its clock, and a renewal is applied first, at an earlier time
-//! of the shard. The end then does nothing. A renewal after the timer's expiry fails, so no client believes in
-//! a lease whose keys are about to go.
+//! For example, the leader finds a lease over by its clock, and a renewal is applied first, at an earlier
+//! time of the shard. The end then does nothing. A renewal after the timer's expiry fails, so no client
+//! believes in a lease whose keys are about to go.
 
 use std::ops::ControlFlow::Continue;
 

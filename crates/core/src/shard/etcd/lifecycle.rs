@@ -53,6 +53,8 @@ pub(in crate::shard) fn jump_to(
     let header = Header { version, written_at: meta.last_time, expires_at: None, content_type: None };
     for (name, _, mut head) in survey::heads(state, shard, meta)? {
         head.raise(version as Revision, meta.last_time);
+        // A restore that is under way may have lost some keys, so it has to begin again.
+        head.restore = None;
         let (row, encoded) = (Row::new(shard, &name), cell::encode(&header, &layout::encode(&head)));
         Cells { state, meta, group: shard.group }.store(row.position, row.cell(Kind::Head).0, encoded)?;
     }
@@ -93,7 +95,7 @@ impl Draft<'_> {
         quota_bytes: u64,
     ) -> Result<(), Stop> {
         // A late repeat must not empty the keyspace again.
-        if self.head.restore == id {
+        if self.head.restore == Some(id) {
             return Ok(());
         }
         let highest = self.highest_revision();
@@ -102,12 +104,12 @@ impl Draft<'_> {
         let quota_bytes = if is_new { quota_bytes } else { self.head.quota_bytes };
         // The clients may come from another cluster, which has gone on after the backup.
         self.empty(Phase::Restoring, highest)?;
-        (self.head.restore, self.head.quota_bytes) = (id, quota_bytes);
+        (self.head.restore, self.head.quota_bytes) = (Some(id), quota_bytes);
         Ok(())
     }
 
     fn check_restore(&self, id: u64) -> Result<(), Refusal> {
-        require(self.head.phase == Phase::Restoring && self.head.restore == id, Refusal::Restoring)?;
+        require(self.head.phase == Phase::Restoring && self.head.restore == Some(id), Refusal::Restoring)?;
         require(self.head.emptied_to.is_none(), Refusal::Sweeping)
     }
 
@@ -134,7 +136,7 @@ impl Draft<'_> {
     }
 
     pub(super) fn finish_restore(&mut self, id: u64) -> Result<(), Stop> {
-        if self.head.phase == Phase::Open && self.head.restore == id {
+        if self.head.phase == Phase::Open && self.head.restore == Some(id) {
             return Ok(());
         }
         self.check_restore(id)?;

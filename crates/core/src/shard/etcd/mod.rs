@@ -40,6 +40,8 @@ mod read;
 mod request;
 mod survey;
 mod sweep;
+#[cfg(test)]
+mod tests;
 mod txn;
 
 pub use self::{

@@ -21,8 +21,8 @@ pub(super) const NEWEST: Revision = Revision::MAX;
 const SEEK_WORK: u64 = 8;
 
 impl Draft<'_> {
-    /// Visits the keys of a span that exist at a revision. A key is still [encoded](layout::read_key), because
-    /// a count does not need it.
+    /// Visits the keys of a span that exist at a revision. A key is still [encoded](layout::read_key),
+    /// because a count does not need it.
     pub(super) fn visit(
         &self,
         span: &Span,

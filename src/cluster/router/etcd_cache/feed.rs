@@ -43,19 +43,19 @@ impl From<Error> for Failure {
 }
 
 /// The feeds of a node, by keyspace.
-pub(in crate::cluster::router) type KeyspaceFeeds = Mutex<BTreeMap<Arc<str>, watch::Sender<Feed>>>;
+pub(crate) type KeyspaceFeeds = Mutex<BTreeMap<Arc<str>, watch::Sender<Feed>>>;
 
 /// All events of some span, from the revision behind `after` up to `reached`.
-pub(super) struct Batch {
-    pub(super) after: Revision,
-    pub(super) reached: Revision,
+pub(crate) struct Batch {
+    pub(crate) after: Revision,
+    pub(crate) reached: Revision,
     /// They are sorted by key, so that thousands of watches need not each pass all of them.
     events: Vec<Arc<Event>>,
-    pub(super) size_bytes: usize,
+    pub(crate) size_bytes: usize,
 }
 
 impl Batch {
-    pub(super) fn new(after: Revision, Page { events, reached, .. }: Page) -> Self {
+    pub(crate) fn new(after: Revision, Page { events, reached, .. }: Page) -> Self {
         let size_bytes = events.iter().map(Event::size_bytes).sum();
         let mut events: Vec<_> = events.into_iter().map(Arc::new).collect();
         events.sort_unstable_by(|one, other| one.entry.key.cmp(&other.entry.key));
@@ -63,41 +63,41 @@ impl Batch {
     }
 
     /// Returns the events of a span, in the order of their keys.
-    pub(super) fn events_of(&self, span: &Span) -> impl Iterator<Item = &Arc<Event>> {
+    pub(crate) fn events_of(&self, span: &Span) -> impl Iterator<Item = &Arc<Event>> {
         let first = self.events.partition_point(|event| event.entry.key < span.key);
         self.events[first..].iter().take_while(|event| span.contains(&event.entry.key))
     }
 }
 
-pub(in crate::cluster::router) struct Feed {
+pub(crate) struct Feed {
     /// They have all keys, follow each other without a gap, and end at `reached`.
     batches: VecDeque<(Instant, Batch)>,
-    pub(super) reached: Revision,
+    pub(crate) reached: Revision,
     /// The failure of the last read, and when it came.
-    pub(super) failure: Option<(Instant, Failure)>,
+    pub(crate) failure: Option<(Instant, Failure)>,
     bytes: usize,
     /// The bytes that all feeds of the node cache, also those of the data API.
     all_bytes: Arc<AtomicUsize>,
 }
 
 impl Feed {
-    pub(super) fn new(reached: Revision, all_bytes: Arc<AtomicUsize>) -> Self {
+    pub(crate) fn new(reached: Revision, all_bytes: Arc<AtomicUsize>) -> Self {
         Self { batches: VecDeque::new(), reached, failure: None, bytes: 0, all_bytes }
     }
 
     /// Returns the revision after which the feed has all events.
-    pub(super) fn after(&self) -> Revision {
+    pub(crate) fn after(&self) -> Revision {
         self.batches.front().map_or(self.reached, |(_, batch)| batch.after)
     }
 
     /// Returns the batches that go beyond a revision.
-    pub(super) fn beyond(&self, revision: Revision) -> impl Iterator<Item = &Batch> {
+    pub(crate) fn beyond(&self, revision: Revision) -> impl Iterator<Item = &Batch> {
         let first = self.batches.partition_point(|(_, batch)| batch.reached <= revision);
         self.batches.range(first..).map(|(_, batch)| batch)
     }
 
     /// Adds the next batch, and returns whether it had news. Half of the node's cache stays for the data API.
-    pub(super) fn publish(&mut self, batch: Batch) -> bool {
+    pub(crate) fn publish(&mut self, batch: Batch) -> bool {
         let (now, has_news) = (Instant::now(), batch.reached > self.reached);
         (self.bytes, self.reached, self.failure) = (self.bytes + batch.size_bytes, batch.reached, None);
         self.all_bytes.fetch_add(batch.size_bytes, Relaxed);
@@ -116,7 +116,7 @@ impl Feed {
     }
 
     /// Goes on at a revision without the events before it. Each watch then asks the shard for those.
-    pub(super) fn skip_to(&mut self, revision: Revision) {
+    pub(crate) fn skip_to(&mut self, revision: Revision) {
         while !self.batches.is_empty() {
             self.drop_oldest();
         }

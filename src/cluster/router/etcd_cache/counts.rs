@@ -21,11 +21,11 @@ struct List {
 }
 
 #[derive(Default)]
-pub(in crate::cluster::router) struct Counts(Mutex<VecDeque<List>>);
+pub(crate) struct Counts(Mutex<VecDeque<List>>);
 
 impl Counts {
     /// Returns what is known about a list that a range continues.
-    pub(super) fn find(&self, keyspace: &str, Range { span, revision, .. }: &Range) -> Option<Counted> {
+    pub(crate) fn find(&self, keyspace: &str, Range { span, revision, .. }: &Range) -> Option<Counted> {
         let is_continued = |list: &List| {
             (list.revision, &*list.keyspace, &list.end) == (*revision, keyspace, &span.end)
                 && list.counted.0 <= span.key
@@ -37,7 +37,7 @@ impl Counts {
     }
 
     /// Notes the answer to a range, which the keyspace has given at its revision `current`.
-    pub(super) fn note(&self, keyspace: &str, range: &Range, current: Revision, outcome: &Outcome) {
+    pub(crate) fn note(&self, keyspace: &str, range: &Range, current: Revision, outcome: &Outcome) {
         let Outcome::Range { count, has_more: true, .. } = outcome else { return };
         let revision = if range.revision > 0 { range.revision } else { current };
         // The copies let go of the request's buffer.
