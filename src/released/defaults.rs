@@ -109,7 +109,7 @@ pub async fn restore_table(
     target: &Target,
     report: impl Fn(u64),
 ) -> Result<u64, restore::Error> {
-    let [from, into] = [from, into].map(|table| undo::Keyspace::Table(table.to_owned()));
+    let [from, into] = [from, into].map(|table| undo::Namespace::Table(table.to_owned()));
     let job = undo::Job { target: target.clone(), into, policy: undo::Policy::Blind, is_dry_run: false };
     let (all, mut written) = (undo::Selection::default(), 0);
     let count = |_: &undo::Item, outcome| written += u64::from(outcome == undo::Outcome::Written);

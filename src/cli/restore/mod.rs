@@ -1,7 +1,9 @@
 //! `quoring restore`. It verifies the whole backup before it starts or changes anything.
 
 pub(super) mod inspect;
+mod keyspace;
 mod progress;
+mod question;
 mod report;
 mod source;
 mod time;
@@ -10,15 +12,16 @@ mod undo;
 use std::{collections::BTreeSet, future::pending, path::PathBuf};
 
 use clap::{Args, Id, builder::Resettable};
+use quoring_api::format::ClusterVersion;
 use quoring_client::{Options, Target, TargetError};
 use quoring_core::{
     config::{Config, TlsMode},
-    shard::consul,
+    shard::{consul, etcd::Phase},
 };
 
 pub(super) use self::progress::{progress, say};
 use self::{
-    inspect::{moment, verify},
+    inspect::{moment, verify_with},
     source::{Source, failed, warn},
     undo::Undo,
 };
@@ -28,10 +31,10 @@ use super::{
     hints, local, show,
 };
 use crate::{
-    runtime::backup::Head,
+    runtime::backup::{self, Head},
     tools::{
         launcher::{Launcher, UpOptions},
-        restore::{self, restore_cluster},
+        restore::{self, keyspace::Keyspaces, restore_cluster},
     },
 };
 
@@ -39,6 +42,9 @@ use crate::{
 ///
 /// With --into, keys or rows go back into a running cluster. At a terminal, the command asks before it
 /// overwrites a value. A script is not asked. The exit code is 4 if the backup has nothing that matches.
+///
+/// With --keyspace, one etcd keyspace of a running cluster is replaced, and its revision rises. The command
+/// asks first if the keyspace has keys. The keyspace serves no client until the restore is complete.
 ///
 /// A new cluster may have any number of nodes and shards. It takes partitioner, consul_datacenters,
 /// max_value and token_cache_ttl from the backup, unless its cluster.toml sets them, and each difference is
@@ -54,19 +60,20 @@ use crate::{
     quoring restore /backups/production --at '2h ago' --into kv --prefix app/ --missing\n  \
     quoring restore /backups/monday --into consul/dc1 --key terraform/app\n  \
     quoring restore /backups/monday --into users --dry-run\n  \
-    quoring restore /backups/monday --table users --into users-monday")]
+    quoring restore /backups/monday --table users --into users-monday\n  \
+    quoring restore /backups/monday --keyspace team-a")]
 #[command(mut_arg("key", |key| key.requires(Resettable::<Id>::Reset).value_name("KEY").help_heading(None::<&str>).help(
     "Restore only this key, as --row does; with --cert, the file of the client certificate's private key"
 )))]
 pub(super) struct Restore {
     #[command(flatten)]
     source: Source,
-    /// The file that describes the cluster on this machine [default: cluster.toml, without --server and
-    /// --into]
+    /// The file that describes the cluster on this machine [default: cluster.toml, without --server,
+    /// --into and --keyspace]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Serve the new cluster over TLS, as quoring up --tls does
-    #[arg(long, conflicts_with = "into")]
+    #[arg(long, conflicts_with_all = ["into", "keyspace"])]
     tls: bool,
     #[command(flatten)]
     undo: Undo,
@@ -78,7 +85,7 @@ impl Restore {
     pub(super) fn run(self) -> Result<(), Failure> {
         let selection = self.undo.selection(self.connection.key_without_cert())?;
         // The environment may still name the old cluster. Bootstrapping a new one overwrites nothing.
-        let names_server = match self.undo.into {
+        let names_server = match self.undo.destination() {
             Some(_) => self.connection.names_server(),
             None => self.connection.overrides_server(),
         };
@@ -87,10 +94,10 @@ impl Restore {
                 "name the cluster by --config or by --server (QUORING_SERVER), not both".into(),
             ));
         }
-        let is_local = self.undo.into.is_none() && !self.connection.names_server();
+        let is_local = self.undo.destination().is_none() && !self.connection.names_server();
         let config = self.config.clone().or(is_local.then(|| Config::DEFAULT_PATH.into()));
         let launcher = config.as_deref().map(local::open).transpose()?;
-        match &self.undo.into {
+        match self.undo.destination() {
             Some(into) => {
                 block_on(self.undo.run(&self.source, &selection, into, Box::pin(self.target(launcher))))
             }
@@ -110,12 +117,12 @@ impl Restore {
         if let Some(launcher) = &launcher {
             self.check(launcher.config(), &backup.manifest().head)?;
         }
-        let mut datacenters = BTreeSet::new();
-        let note = |key: &[u8]| {
+        let (mut datacenters, mut keyspaces) = (BTreeSet::new(), Keyspaces::default());
+        let mut note = |key: &[u8]| {
             datacenters.extend(consul::datacenter_of(key));
             true
         };
-        let cells = verify(&mut backup, note).await?;
+        let cells = verify_with(&mut backup, &mut keyspaces, &mut note).await?;
         if let Some(launcher) = &mut launcher {
             launcher.begin_restore().await?;
             if self.tls {
@@ -131,6 +138,7 @@ impl Restore {
             );
         }
         let restored = async {
+            Box::pin(check_keyspaces(&keyspaces, &target)).await?;
             let remarks = restore::settings::adopt(&backup, &datacenters, &target).await?;
             // The operator may want to stop. Programs read the progress from the first lines of the output.
             for warning in &remarks.warnings {
@@ -182,6 +190,22 @@ impl Restore {
             Ok(())
         }
     }
+}
+
+/// Refuses a cluster that may have older binaries, which would not raise the revisions of keyspaces.
+async fn check_keyspaces(keyspaces: &Keyspaces, target: &Target) -> Result<(), restore::Error> {
+    for (name, _) in keyspaces.statuses.iter().filter(|(_, status)| status.phase == Phase::Restoring) {
+        warn(&format!(
+            "the keyspace {name:?} was being restored, and stays closed until --keyspace restores it"
+        ));
+    }
+    let needed = ClusterVersion::OPTIONS;
+    let versions = target.clone().call(|client| async move { client.versions().await });
+    if !keyspaces.statuses.is_empty() && versions.await?.version < needed {
+        let why = format!("the backup has etcd keyspaces, so the new cluster needs cluster version {needed}");
+        return Err(backup::Error::Invalid(why).into());
+    }
+    Ok(())
 }
 
 /// Waits until a node of a `cluster.toml` answers.

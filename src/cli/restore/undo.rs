@@ -1,13 +1,9 @@
 //! `quoring restore --into`: finds the selected data in a backup, asks, and restores it into a running
 //! cluster.
 
-use std::{
-    collections::BTreeSet,
-    io::{self, IsTerminal as _, Write},
-    path::Path,
-};
+use std::{collections::BTreeSet, io::Write, path::Path};
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use futures_util::FutureExt as _;
 use hyper::{Method, http::uri::PathAndQuery};
 use quoring_api::{bodies::cluster::NodeList, command::KV_TABLE, ids::ClusterId, text::printable};
@@ -16,7 +12,9 @@ use quoring_core::shard::{consul, keys};
 
 use super::{
     inspect::{moment, verify},
+    keyspace::Replacement,
     progress::{bar, progress, say},
+    question::{confirms, terminal},
     report::{self, Tally},
     source::{Source, failed, warn},
 };
@@ -28,7 +26,7 @@ use crate::{
     runtime::backup::Backup,
     tools::restore::{
         Error,
-        undo::{self, Item, Items, Job, Keyspace, Outcome, Policy, Selection},
+        undo::{self, Item, Items, Job, Namespace, Outcome, Policy, Selection},
     },
 };
 
@@ -40,11 +38,15 @@ const MAX_CONFIRMED_NAMES: u64 = 100_000;
 
 /// What to restore into a running cluster, and how.
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("running").args(["into", "keyspace"]).multiple(true)))]
 pub(super) struct Undo {
     /// Restore into a running cluster: into this table, kv for the flat keys, or consul/DATACENTER; nothing
-    /// is deleted
+    /// is deleted. With --keyspace: the keyspace to replace [default: that of --keyspace]
     #[arg(long, value_name = "TABLE")]
-    pub(super) into: Option<String>,
+    into: Option<String>,
+    /// Restore this etcd keyspace into a running cluster, in place of all its present keys and leases
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["table", "prefix", "row", "missing", "consul"])]
+    keyspace: Option<String>,
     /// The table or consul/DATACENTER to read from the backup [default: that of --into]
     #[arg(long, value_name = "TABLE", requires = "into")]
     table: Option<String>,
@@ -61,9 +63,9 @@ pub(super) struct Undo {
     #[arg(long, requires = "into")]
     consul: bool,
     /// Show what would be created, overwritten and left, and change nothing
-    #[arg(long, requires = "into")]
+    #[arg(long, requires = "running")]
     dry_run: bool,
-    /// Overwrite without the question at a terminal
+    /// Overwrite without the question at a terminal; a script needs this to replace the keys of a keyspace
     #[arg(long, short)]
     yes: bool,
 }
@@ -73,11 +75,19 @@ fn datacenter_in(table: &str) -> Option<&str> {
 }
 
 impl Undo {
+    /// Returns the table, datacenter or keyspace to write, unless a new cluster is meant.
+    pub(super) fn destination(&self) -> Option<&str> {
+        self.into.as_deref().or(self.keyspace.as_deref())
+    }
+
     /// Returns the selection, with the value of `--key`.
     pub(super) fn selection(&self, key: Option<&Path>) -> Result<Selection, Failure> {
         let usage = |why: &str| Failure::Usage(why.to_owned());
         let mut names = self.row.clone();
         if let Some(key) = key {
+            if self.keyspace.is_some() {
+                return Err(usage("a keyspace is restored as a whole; omit --key, or add --cert for TLS"));
+            }
             self.into
                 .as_ref()
                 .ok_or_else(|| usage("--key needs --into to restore a key, or --cert for TLS"))?;
@@ -92,7 +102,7 @@ impl Undo {
         Ok(Selection { names, prefixes: self.prefix.clone() })
     }
 
-    /// Restores into the table of `--into`. Only `--at` needs the cluster before the backup is verified.
+    /// Restores into the destination. Only `--at` needs the cluster before the backup is verified.
     pub(super) async fn run(
         &self,
         source: &Source,
@@ -104,12 +114,16 @@ impl Undo {
         let cluster = if source.has_time() { cluster_id(target.clone().await?).await? } else { None };
         let ((mut backup, _), from) =
             (source.open_for(cluster, say).await?, self.table.as_deref().unwrap_or(into));
+        if let Some(from) = &self.keyspace {
+            let replacement = Replacement { from, into, is_dry_run: self.dry_run, is_confirmed: self.yes };
+            return Box::pin(replacement.run(&mut backup, target)).await;
+        }
         let (origin, count) = self.find(&mut backup, from, selection).await?;
         let (target, moment) = (target.await?, moment(&backup));
         let into = Box::pin(destination(&target, &origin, into)).await?;
         let items = Items::new(&mut backup, &origin, selection);
         let mut run = Run { items, count, target, into, moment };
-        let is_whole_table = selection.is_all() && matches!(origin, Keyspace::Table(_));
+        let is_whole_table = selection.is_all() && matches!(origin, Namespace::Table(_));
         let policy = match terminal() {
             _ if self.missing => Policy::Only(BTreeSet::new()),
             _ if self.yes || self.dry_run => Policy::All,
@@ -139,7 +153,7 @@ impl Undo {
         backup: &mut Backup,
         from: &str,
         selection: &Selection,
-    ) -> Result<(Keyspace, u64), Failure> {
+    ) -> Result<(Namespace, u64), Failure> {
         let (mut consul_keys, mut elsewhere, key_columns) = (0, None, consul::key_column(""));
         let is_selected_cell = |key: &[u8]| {
             let Ok(name) = keys::read_cell(key) else { return false };
@@ -158,8 +172,8 @@ impl Undo {
         let cells = verify(backup, is_selected_cell).await?;
         match (cells, datacenter_in(from).filter(|_| consul_keys > 0)) {
             (0, None) => Err(nothing_selected(from, selection, elsewhere)),
-            (0, Some(name)) => Ok((Keyspace::Datacenter(name.to_owned()), consul_keys)),
-            _ => Ok((Keyspace::Table(from.to_owned()), cells)),
+            (0, Some(name)) => Ok((Namespace::Datacenter(name.to_owned()), consul_keys)),
+            _ => Ok((Namespace::Table(from.to_owned()), cells)),
         }
     }
 }
@@ -175,6 +189,12 @@ async fn cluster_id(target: Target) -> Result<Option<ClusterId>, Failure> {
 
 /// `elsewhere` is another table or datacenter in which the selection matches.
 fn nothing_selected(from: &str, selection: &Selection, elsewhere: Option<String>) -> Failure {
+    if from.starts_with("etcd/") {
+        let advice = "to restore an etcd keyspace, use --keyspace NAME";
+        return Failure::NotFound(format!(
+            "the backup has nothing that matches in the table {from:?}; {advice}"
+        ));
+    }
     if selection.is_all() {
         return Failure::NotFound(format!("the backup has no table {from:?}: name one with --table"));
     }
@@ -194,27 +214,17 @@ fn nothing_selected(from: &str, selection: &Selection, elsewhere: Option<String>
 }
 
 /// Returns what `--into` means. A table may have any name, so only Consul's keys go to a datacenter.
-async fn destination(target: &Target, origin: &Keyspace, into: &str) -> Result<Keyspace, Failure> {
-    let Some(name) = datacenter_in(into) else { return Ok(Keyspace::Table(into.to_owned())) };
-    if let Keyspace::Table(_) = origin {
+async fn destination(target: &Target, origin: &Namespace, into: &str) -> Result<Namespace, Failure> {
+    let Some(name) = datacenter_in(into) else { return Ok(Namespace::Table(into.to_owned())) };
+    if let Namespace::Table(_) = origin {
         warn(&format!("{into:?} is taken as an ordinary table; to restore Consul's keys, add --consul"));
-        Ok(Keyspace::Table(into.to_owned()))
+        Ok(Namespace::Table(into.to_owned()))
     } else if undo::serves_datacenter(target, name).await.map_err(failed)? {
-        Ok(Keyspace::Datacenter(name.to_owned()))
+        Ok(Namespace::Datacenter(name.to_owned()))
     } else {
         Err(failed(format!(
             "the cluster has no datacenter {name:?}: add it to the setting consul_datacenters"
         )))
-    }
-}
-
-/// Returns where a person would see a question. A script that captures all output may have inherited a
-/// terminal as its input, and must not wait there.
-fn terminal() -> Option<Box<dyn Write>> {
-    match (io::stdin().is_terminal(), io::stderr().is_terminal(), io::stdout().is_terminal()) {
-        (true, true, _) => Some(Box::new(io::stderr())),
-        (true, _, true) => Some(Box::new(io::stdout())),
-        _ => None,
     }
 }
 
@@ -223,19 +233,19 @@ struct Run<'a> {
     items: Items<'a>,
     count: u64,
     target: Target,
-    into: Keyspace,
+    into: Namespace,
     moment: String,
 }
 
 impl Run<'_> {
     fn noun(&self) -> &'static str {
-        if matches!(&self.into, Keyspace::Table(name) if name != KV_TABLE) { "cell" } else { "key" }
+        if matches!(&self.into, Namespace::Table(name) if name != KV_TABLE) { "cell" } else { "key" }
     }
 
     fn place(&self) -> String {
         match &self.into {
-            Keyspace::Table(name) => format!("table {name:?}"),
-            Keyspace::Datacenter(name) => format!("datacenter {name:?}"),
+            Namespace::Table(name) => format!("table {name:?}"),
+            Namespace::Datacenter(name) => format!("datacenter {name:?}"),
         }
     }
 
@@ -310,17 +320,12 @@ impl Run<'_> {
             }
             (Err(error), _) => return Err(failed(error)),
         };
-        lines.push(format!(
-            "Overwrite {what} in {} with the values of {}? [y/N] ",
-            self.place(),
-            self.moment
-        ));
-        let asked = terminal.write_all(lines.join("\n").as_bytes()).and_then(|()| terminal.flush());
-        match asked.ok().and_then(|()| io::stdin().lines().next()) {
-            Some(Ok(answer)) if matches!(&*answer.trim().to_lowercase(), "y" | "yes") => Ok(policy),
-            _ => Err(failed(
+        lines.push(format!("Overwrite {what} in {} with the values of {}?", self.place(), self.moment));
+        if !confirms(terminal, &lines.join("\n")) {
+            return Err(failed(
                 "not confirmed; nothing was changed. To restore only what is missing, add --missing",
-            )),
+            ));
         }
+        Ok(policy)
     }
 }

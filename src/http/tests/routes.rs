@@ -42,8 +42,9 @@ async fn every_order_has_a_dry_run_and_other_changes_refuse_one() {
     let server = Server::start().await;
     for route in ROUTES {
         for operation in route.operations.iter().filter(|operation| operation.changes()) {
-            let is_admin_operation =
-                route.quota == Quota::Control && !matches!(route.template, "/ping" | "/cluster/restore");
+            let is_admin_operation = route.quota == Quota::Control
+                && route.template != "/ping"
+                && !route.template.ends_with("/restore");
             assert_eq!(operation.params.contains(&Param::DryRun), is_admin_operation, "{}", route.template);
             if !is_admin_operation {
                 let target = route.template.replace(['{', '}'], "") + "?dry_run=true";

@@ -284,7 +284,7 @@ pub(super) async fn write_page(writer: &mut Writer, page: Page) -> Result<(), ba
 /// Reads a complete backup and its bases as a restore would.
 pub(in crate::node) async fn verify(job: &Job, key: Option<&Key>) -> Result<(), backup::Error> {
     let (location, pace) = (job.to.parse()?, job.bytes_per_second.map_or_else(Pace::by_cpus, Pace::by_rate));
-    Backup::open(&location, key).await?.verify_at(pace, |_| ()).await
+    Backup::open(&location, key).await?.verify_at(pace, |_, _| ()).await
 }
 
 /// Verifies a backup, and marks it as verified.

@@ -263,14 +263,15 @@ impl Backup {
 
     /// Checks every byte of the chain, and that shards would accept all that the manifest promises. Calls
     /// `visit` with the key of each cell.
-    pub async fn verify(&mut self, visit: impl FnMut(&[u8])) -> Result<(), Error> {
-        self.verify_at(Pace::default(), visit).await
+    pub async fn verify(&mut self, mut visit: impl FnMut(&[u8])) -> Result<(), Error> {
+        self.verify_at(Pace::default(), |key, _| visit(key)).await
     }
 
+    /// Works as [`Self::verify`], at a pace. `visit` also gets the encoded cell.
     pub(crate) async fn verify_at(
         &mut self,
         mut pace: Pace,
-        mut visit: impl FnMut(&[u8]),
+        mut visit: impl FnMut(&[u8], &[u8]),
     ) -> Result<(), Error> {
         let partitioner = self.partitioner();
         for section in self.manifest().sections.clone() {
@@ -281,7 +282,7 @@ impl Backup {
                 if !section.key_range.contains(position) || header.version > section.version {
                     return Err(damaged("a cell does not belong to its shard"));
                 }
-                visit(&key);
+                visit(&key, &value);
                 pace.after(self.take_work()).await;
                 cells += 1;
             }

@@ -4,6 +4,7 @@
 
 mod answers;
 mod cluster;
+pub(crate) mod keyspace;
 mod pipeline;
 pub(crate) mod settings;
 pub(crate) mod undo;

@@ -13,7 +13,7 @@ const OPERATION_BYTES: usize = 64;
 
 /// A table, or a Consul datacenter.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Keyspace {
+pub(crate) enum Namespace {
     Table(String),
     Datacenter(String),
 }

@@ -15,7 +15,7 @@ use quoring_client::{Client, Error, Target, TargetError};
 
 use super::{
     datacenter,
-    item::{Found, Item, Keyspace, Put, Verdict},
+    item::{Found, Item, Namespace, Put, Verdict},
     table,
 };
 
@@ -51,7 +51,7 @@ pub(crate) enum Outcome {
 /// A restore into a running cluster.
 pub(crate) struct Job {
     pub(crate) target: Target,
-    pub(crate) into: Keyspace,
+    pub(crate) into: Namespace,
     pub(crate) policy: Policy,
     pub(crate) is_dry_run: bool,
 }
@@ -77,8 +77,8 @@ impl Job {
     /// Returns whether an item needs a batch of its own.
     pub(super) fn is_large(&self, item: &Item) -> bool {
         let most_bytes = match self.into {
-            Keyspace::Table(_) => table::LARGE_BYTES,
-            Keyspace::Datacenter(_) => datacenter::LARGE_CONSUL_BYTES,
+            Namespace::Table(_) => table::LARGE_BYTES,
+            Namespace::Datacenter(_) => datacenter::LARGE_CONSUL_BYTES,
         };
         item.content.value.len() > most_bytes
     }
@@ -125,8 +125,8 @@ impl Job {
         loop {
             let part = &items[..items.len().min(most.load(Relaxed))];
             let read = match &self.into {
-                Keyspace::Table(name) => Box::pin(table::compare(&client, name, part)).await,
-                Keyspace::Datacenter(name) => Box::pin(datacenter::compare(&client, name, part)).await,
+                Namespace::Table(name) => Box::pin(table::compare(&client, name, part)).await,
+                Namespace::Datacenter(name) => Box::pin(datacenter::compare(&client, name, part)).await,
             };
             let Err(why) = &read else { return read };
             if why.is_too_large()
@@ -160,8 +160,8 @@ impl Job {
         while verdicts.len() < puts.len() {
             let part = &puts[verdicts.len()..puts.len().min(verdicts.len() + most)];
             let written = match &self.into {
-                Keyspace::Table(name) => Box::pin(table::write(&self.target, name, part)).await,
-                Keyspace::Datacenter(name) => Box::pin(datacenter::write(&self.target, name, part)).await,
+                Namespace::Table(name) => Box::pin(table::write(&self.target, name, part)).await,
+                Namespace::Datacenter(name) => Box::pin(datacenter::write(&self.target, name, part)).await,
             };
             match written {
                 Err(TargetError::Refused(why))

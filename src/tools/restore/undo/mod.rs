@@ -16,7 +16,7 @@ use quoring_api::command::MAX_BATCH_OPS;
 
 pub(crate) use self::{
     datacenter::serves_datacenter,
-    item::{Item, Keyspace},
+    item::{Item, Namespace},
     job::{Job, Outcome, Policy, is_forbidden},
     source::{Items, Selection},
 };

@@ -14,7 +14,7 @@ use quoring_core::shard::{
     view::Fatal,
 };
 
-use super::item::{Content, Item, Keyspace};
+use super::item::{Content, Item, Namespace};
 use crate::runtime::backup::{Backup, Error};
 
 /// What follows the key of a large Terraform state in the keys of its chunks.
@@ -97,10 +97,10 @@ struct Datacenter {
 }
 
 impl<'a> Items<'a> {
-    pub(crate) fn new(backup: &'a mut Backup, of: &'a Keyspace, selection: &'a Selection) -> Self {
+    pub(crate) fn new(backup: &'a mut Backup, of: &'a Namespace, selection: &'a Selection) -> Self {
         let of = match of {
-            Keyspace::Table(name) => Origin::Table(Table { name, range: keys::table(name) }),
-            Keyspace::Datacenter(name) => {
+            Namespace::Table(name) => Origin::Table(Table { name, range: keys::table(name) }),
+            Namespace::Datacenter(name) => {
                 let row = consul::row(name);
                 let position = backup.partitioner().position(&row);
                 let range = keys::row(LEASE_TABLE, position, &row);

@@ -1,0 +1,96 @@
+//! `quoring restore --keyspace`: asks, and replaces one etcd keyspace of a running cluster.
+
+use quoring_client::Target;
+use quoring_core::shard::etcd::{self, Phase, Status};
+
+use super::{
+    inspect::{content, moment, verify_with},
+    progress::progress_in,
+    question::{confirms, terminal},
+    source::{failed, warn},
+};
+use crate::{
+    cli::{
+        exit::{Failure, print_line},
+        show::counted,
+    },
+    runtime::backup::Backup,
+    tools::restore::keyspace::{Attempt, Keyspaces},
+};
+
+/// The replacement of a cluster's keyspace by a backup's.
+pub(super) struct Replacement<'a> {
+    pub(super) from: &'a str,
+    pub(super) into: &'a str,
+    pub(super) is_dry_run: bool,
+    pub(super) is_confirmed: bool,
+}
+
+impl Replacement<'_> {
+    pub(super) async fn run(
+        &self,
+        backup: &mut Backup,
+        reach: impl Future<Output = Result<Target, Failure>>,
+    ) -> Result<(), Failure> {
+        if let Some(name) = [self.from, self.into].into_iter().find(|name| !etcd::is_name(name)) {
+            return Err(Failure::Usage(format!(
+                "{name:?} is not the name of a keyspace, which has up to 64 letters, digits and -_.:@"
+            )));
+        }
+        let mut found = Keyspaces::wanting(self.from);
+        verify_with(backup, &mut found, &mut |_| false).await?;
+        let (status, attempt) = (self.status_in(&found)?, Attempt::new(reach.await?, self.into));
+        let before = attempt.present().await.map_err(failed)?;
+        // The keys of an interrupted restore are no loss.
+        let lost_keys = if before.state == "open" { before.keys } else { 0 };
+        let plan = format!(
+            "{} as of {} into keyspace {:?}, in place of its {}",
+            content(&status),
+            moment(backup),
+            self.into,
+            counted(lost_keys, "key")
+        );
+        if self.is_dry_run {
+            return print_line(&format!("dry run: would restore {plan}"));
+        }
+        if lost_keys > 0 && !self.is_confirmed {
+            let no_terminal = || Failure::Usage(format!("add --yes to restore {plan}"));
+            if !confirms(&mut *terminal().ok_or_else(no_terminal)?, &format!("Restore {plan}?")) {
+                return Err(failed(
+                    "not confirmed; nothing was changed. To make a copy instead, add --into NAME",
+                ));
+            }
+        }
+        attempt.begin(&status).await.map_err(failed)?;
+        Box::pin(fill(&attempt, backup, found, status.keys))
+            .await
+            .inspect_err(|_| warn("the keyspace serves no client until a restore of it is complete"))?;
+        print_line(&format!("restored {plan}"))
+    }
+
+    fn status_in(&self, found: &Keyspaces) -> Result<Status, Failure> {
+        let why = match found.statuses.get(self.from) {
+            Some(status) if status.phase == Phase::Open => return Ok(status.clone()),
+            Some(_) => "it was being restored at that moment, so take another backup",
+            None => "quoring backup verify lists those that it has",
+        };
+        Err(Failure::NotFound(format!("the backup has no keyspace {:?}; {why}", self.from)))
+    }
+}
+
+/// Loads the emptied keyspace, and opens it.
+async fn fill(attempt: &Attempt, backup: &mut Backup, found: Keyspaces, keys: u64) -> Result<(), Failure> {
+    attempt.load(backup, found, &progress_in("keys", keys)).await.map_err(failed)?;
+    // A forced recovery may have lost acknowledged parts meanwhile.
+    let loaded = attempt.present().await.map_err(failed)?;
+    if loaded.keys != keys {
+        return Err(failed(format!(
+            "the keyspace has {} of {keys} keys; run this command again",
+            loaded.keys
+        )));
+    }
+    if loaded.size_bytes > loaded.quota_bytes {
+        warn("the keyspace exceeds its quota; raise the quota with quoring keyspace update");
+    }
+    attempt.finish().await.map_err(failed)
+}

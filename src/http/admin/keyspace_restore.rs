@@ -1,0 +1,60 @@
+//! `POST /cluster/keyspaces/{name}/restore`: hands the steps of `quoring restore --keyspace` to the keyspace's
+//! shard. Each step may be repeated, and may come through any node.
+
+use hyper::StatusCode;
+use quoring_api::{format, restore::UPLOAD_FORMAT};
+use quoring_core::shard::etcd::{Change, Refusal};
+
+use super::keyspaces::{open, problem};
+use crate::{
+    cluster::router::etcd::Failure,
+    http::{
+        error::{Kind, Problem},
+        routing::{
+            request::Call,
+            response::{self, Response},
+        },
+    },
+};
+
+/// The largest step, in bytes. It is one log entry, for which the shard's other keyspaces wait.
+const MAX_KEYSPACE_UPLOAD_BYTES: usize = 4 << 20;
+
+/// Returns the change in a body, if it is the step of a restore.
+fn step(body: &[u8]) -> Option<Change> {
+    // The variant is checked first, because decoding a deeply nested transaction would overflow the stack.
+    let first = format::encode::<UPLOAD_FORMAT>(&Change::BeginRestore { id: 0, revision: 0, quota_bytes: 0 });
+    if body.len() > MAX_KEYSPACE_UPLOAD_BYTES || !(first[1]..0x80).contains(body.get(1)?) {
+        return None;
+    }
+    format::decode::<UPLOAD_FORMAT, Change>(body).ok().filter(|change| {
+        matches!(
+            change,
+            Change::BeginRestore { id: 1.., .. }
+                | Change::Load { id: 1.., .. }
+                | Change::FinishRestore { id: 1.. }
+        )
+    })
+}
+
+/// `POST /cluster/keyspaces/{name}/restore`.
+pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
+    let [name] = call.take_names()?;
+    let malformed = || Problem::invalid("this is no upload of quoring restore; use the nodes' version of it");
+    let change = step(&call.body).ok_or_else(malformed)?;
+    let keyspace = open(&call, &name)?;
+    match Box::pin(keyspace.write(change, 0, call.deadline)).await {
+        Ok(_) => Ok(response::text("OK")),
+        // This is no error, because each attempt has removed old cells, and there may be millions.
+        Err(Failure::Refused(Refusal::Sweeping)) => {
+            let mut response = response::text("the keyspace is still being emptied; send this part again");
+            *response.status_mut() = StatusCode::ACCEPTED;
+            Ok(response)
+        }
+        Err(Failure::Refused(Refusal::Restoring)) => Err(Problem::new(
+            Kind::Refused,
+            "another restore or a removal of the keyspace has replaced this restore",
+        )),
+        Err(failure) => Err(problem(failure)),
+    }
+}

@@ -1,0 +1,178 @@
+//! Finds the etcd keyspaces of a backup, and sends one of them to a running cluster.
+//!
+//! A backup has keys in the order of their names, and values in the order of their revisions. So the
+//! verification keeps the keys in memory, and a second pass streams the values.
+
+use std::{collections::BTreeMap, mem};
+
+use bytes::Bytes;
+use hyper::{Method, StatusCode};
+use quoring_api::{bodies::keyspaces::Keyspace, format, lease::LEASE_TABLE, restore::UPLOAD_FORMAT};
+use quoring_client::{Request, Target, TargetError};
+use quoring_core::shard::{
+    cell,
+    etcd::{self, Change, CopiedCell, Entry, LeaseId, Phase, Place, Status},
+    keys,
+    view::Fatal,
+};
+
+use super::pipeline::{Error, REQUEST_BYTES};
+use crate::runtime::backup::{self, Backup};
+
+/// Returns the meaning and the value of a keyspace's cell, if a restore needs it.
+fn read<'v>(
+    name: &str,
+    key: &[u8],
+    encoded: &'v [u8],
+) -> Result<Option<(CopiedCell, &'v [u8])>, backup::Error> {
+    let damaged = |fatal: Fatal| backup::Error::Damaged(fatal.0);
+    let (column, value) =
+        (keys::read_cell(key).map_err(damaged)?.column, cell::read(encoded).map_err(damaged)?.1);
+    Ok(CopiedCell::read(name, column, value).map_err(damaged)?.map(|cell| (cell, value)))
+}
+
+/// What the verification of a backup learns about its keyspaces.
+#[derive(Default)]
+pub(crate) struct Keyspaces {
+    /// All that were not removed, by name.
+    pub(crate) statuses: BTreeMap<String, Status>,
+    /// The first cell that could not be read.
+    damage: Option<backup::Error>,
+    /// The keyspace that the further fields describe.
+    wanted: String,
+    leases: Vec<(LeaseId, i64)>,
+    entries: BTreeMap<Place, Entry>,
+    /// The number of entries whose values were found.
+    whole_entries: u64,
+}
+
+impl Keyspaces {
+    /// Also collects what the restore of this keyspace needs.
+    pub(crate) fn wanting(name: &str) -> Self {
+        Self { wanted: name.to_owned(), ..Self::default() }
+    }
+
+    /// Takes note of the backup's next cell.
+    pub(crate) fn note(&mut self, key: &[u8], encoded: &[u8]) {
+        let Some(name) = etcd::keyspace_of(key) else { return };
+        match read(name, key, encoded) {
+            Err(error) => _ = self.damage.get_or_insert(error),
+            Ok(Some((CopiedCell::Status(status), _))) if status.phase != Phase::Removed => {
+                self.statuses.insert(name.to_owned(), status);
+            }
+            _ if name != self.wanted => {}
+            Ok(Some((CopiedCell::Lease(id, ttl), _))) => self.leases.push((id, ttl)),
+            Ok(Some((CopiedCell::Key(entry), _))) => {
+                self.whole_entries += u64::from(entry.value.is_some());
+                self.entries.insert(entry.record.place, entry);
+            }
+            Ok(Some((CopiedCell::Value(place), _))) => {
+                self.whole_entries += u64::from(self.entries.contains_key(&place));
+            }
+            Ok(_) => {}
+        }
+    }
+
+    /// Checks, after the last cell, that all were readable and that the wanted keyspace lacks nothing.
+    pub(crate) fn check(&self) -> Result<(), backup::Error> {
+        self.damage.clone().map_or(Ok(()), Err)?;
+        let found = [self.entries.len() as u64, self.whole_entries, self.leases.len() as u64];
+        match self.statuses.get(&self.wanted).filter(|status| status.phase == Phase::Open) {
+            Some(status) if found != [status.keys, status.keys, u64::from(status.leases)] => {
+                Err(backup::Error::Damaged("the keyspace lacks keys, values or leases".into()))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// One attempt to restore a keyspace. A later attempt has another id, so it starts afresh, and the shard
+/// refuses the rest of this one.
+pub(crate) struct Attempt {
+    target: Target,
+    into: String,
+    id: u64,
+}
+
+impl Attempt {
+    /// The name must be [valid](etcd::is_name).
+    pub(crate) fn new(target: Target, into: &str) -> Self {
+        Self { target, into: into.to_owned(), id: rand::random::<u64>().max(1) }
+    }
+
+    async fn send(&self, step: Change) -> Result<(), TargetError> {
+        let path =
+            format!("/cluster/keyspaces/{}/restore", self.into).try_into().expect("a name needs no escape");
+        let body = format::encode::<UPLOAD_FORMAT>(&step).into();
+        let request = &Request { body, ..Request::new(Method::POST, path) };
+        loop {
+            let call = self.target.clone().call(|client| async move { client.send(request.clone()).await });
+            if Box::pin(call).await?.status != StatusCode::ACCEPTED {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns the cluster's keyspace. One that does not exist has nothing.
+    pub(crate) async fn present(&self) -> Result<Keyspace, TargetError> {
+        match Box::pin(self.target.clone().call(|client| async move { client.keyspace(&self.into).await }))
+            .await
+        {
+            Err(TargetError::Refused(why)) if why.is_not_found() => Ok(Keyspace::default()),
+            other => other,
+        }
+    }
+
+    /// Empties the keyspace, and shuts its clients out. The status is that in the backup.
+    pub(crate) async fn begin(&self, status: &Status) -> Result<(), TargetError> {
+        let (id, revision, quota_bytes) = (self.id, status.revision, status.quota_bytes);
+        self.send(Change::BeginRestore { id, revision, quota_bytes }).await
+    }
+
+    /// Sends the wanted keyspace of a verified backup, and reports the number of keys that have arrived.
+    pub(crate) async fn load(
+        &self,
+        backup: &mut Backup,
+        found: Keyspaces,
+        report: &dyn Fn(u64),
+    ) -> Result<(), Error> {
+        let Keyspaces { wanted, leases, entries, .. } = found;
+        let load = |leases, entries| self.send(Change::Load { id: self.id, leases, entries });
+        load(leases, Vec::new()).await?;
+        let row = etcd::row(&wanted);
+        let position = backup.partitioner().position(&row);
+        let mut arcs = backup.manifest().sections.iter().map(|section| section.key_range);
+        let arc = arcs.find(|arc| arc.contains(position)).expect("a backup covers the ring");
+        backup.seek_cells(arc).await?;
+        let (_, end) = keys::row(LEASE_TABLE, position, &row);
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let count = entries.len() as u64;
+        for (number, (place, mut entry)) in (1..).zip(entries) {
+            while entry.value.is_none() {
+                let lost = || backup::Error::Damaged("it has changed since its verification".into());
+                let (key, encoded) = backup.next_up_to(Some(&end)).await?.ok_or_else(lost)?;
+                if etcd::keyspace_of(&key) == Some(wanted.as_str())
+                    && let Some((cell, value)) = read(&wanted, &key, &encoded)?
+                    && cell == CopiedCell::Value(place)
+                {
+                    // A slice would keep its whole chunk in memory.
+                    entry.value = Some(Bytes::copy_from_slice(value));
+                }
+            }
+            bytes += entry.size_bytes();
+            batch.push(entry);
+            if bytes >= REQUEST_BYTES || number == count {
+                // Only one part is under way, so the writes of the shard's other keyspaces wait for no more.
+                load(Vec::new(), mem::take(&mut batch)).await?;
+                report(number);
+                bytes = 0;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets the clients in again.
+    pub(crate) async fn finish(&self) -> Result<(), TargetError> {
+        self.send(Change::FinishRestore { id: self.id }).await
+    }
+}
