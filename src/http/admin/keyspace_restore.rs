@@ -1,5 +1,5 @@
-//! `POST /cluster/keyspaces/{name}/restore`: hands the steps of `quoring restore --keyspace` to the keyspace's
-//! shard. Each step may be repeated, and may come through any node.
+//! `POST /cluster/keyspaces/{name}/restore`: hands the steps of `quoring restore --keyspace` to the
+//! keyspace's shard. Each step may be repeated, and may come through any node.
 
 use hyper::StatusCode;
 use quoring_api::{format, restore::UPLOAD_FORMAT};
