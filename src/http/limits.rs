@@ -48,8 +48,9 @@ pub(crate) const MAX_HTTP2_UNANSWERED: usize = 1_024;
 pub(crate) const MAX_HTTP2_HEAD_BYTES: usize = MAX_HEAD_BYTES + 32 * MAX_HEADERS;
 /// Bytes of bodies that an HTTP/2 client may send before they are read.
 pub(crate) const HTTP2_WINDOW_BYTES: u32 = 1 << 20;
-/// The memory of the small frames that an HTTP/2 client may send before they are read, at up to 256 bytes each;
-/// beyond it the connection is closed. A client that resumes a stream sends a frame for each of its watches.
+/// The memory of the small frames that an HTTP/2 client may send before they are read, at up to 256 bytes
+/// each; beyond it the connection is closed. A client that resumes a stream sends a frame for each of its
+/// watches.
 pub(crate) const HTTP2_SMALL_FRAMES_BYTES: usize = 3 << 20;
 /// The interval of the pings on a gRPC connection, which is closed if one has no answer by the next.
 pub(crate) const GRPC_PING_INTERVAL: Duration = Duration::from_secs(60);

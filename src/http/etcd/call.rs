@@ -60,7 +60,8 @@ impl Call<'_> {
     }
 }
 
-/// Returns the keyspace of a caller with the permissions of its token, and the common name of its certificate.
+/// Returns the keyspace of a caller with the permissions of its token, and the common name of its
+/// certificate.
 pub(super) fn keyspace_of<'a>(
     rights: Option<&'a Rights>,
     subject: Option<&'a str>,

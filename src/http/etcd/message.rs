@@ -1,6 +1,6 @@
 //! Encodes answers. A message with entries is encoded around its values, whose lengths the records give. It
-//! can thus be sent while values are still fetched, which prost's encoder does not allow. The field numbers are
-//! those in [`quoring_etcd`].
+//! can thus be sent while values are still fetched, which prost's encoder does not allow. The field numbers
+//! are those in [`quoring_etcd`].
 
 use bytes::Bytes;
 use prost::encoding::{encode_varint, encoded_len_varint};

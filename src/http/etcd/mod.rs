@@ -2,8 +2,8 @@
 //! [`quoring_core::shard::etcd`].
 //!
 //! The path of a call: `service` admits it to its keyspace's `share` of the node, `inbox` and `requests` read
-//! it, `unary` or `streams` asks the router, and `message` and `outbox` write the answer. A call does not pass
-//! through the app, whose requests end before their responses begin.
+//! it, `unary` or `streams` asks the router, and `message` and `outbox` write the answer. A call does not
+//! pass through the app, whose requests end before their responses begin.
 
 mod call;
 #[cfg(any(test, feature = "fuzz"))]

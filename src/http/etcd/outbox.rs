@@ -1,5 +1,6 @@
-//! Sends the messages of a call, and its status. Small messages share a piece, and a large one takes many. A call
-//! fills one piece while h2 has another, so a client that does not read holds two pieces and one message.
+//! Sends the messages of a call, and its status. Small messages share a piece, and a large one takes many. A
+//! call fills one piece while h2 has another, so a client that does not read holds two pieces and one
+//! message.
 
 use std::{future::poll_fn, time::Duration};
 

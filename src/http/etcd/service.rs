@@ -1,7 +1,7 @@
 //! Serves a call, from its head to its status.
 //!
-//! No call is checked for its host: Go's client names its first endpoint to all nodes. The check protects from
-//! web pages, and those are refused here by the `Origin` that a browser adds to every `POST`.
+//! No call is checked for its host: Go's client names its first endpoint to all nodes. The check protects
+//! from web pages, and those are refused here by the `Origin` that a browser adds to every `POST`.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
-//! The status that ends a call. Clients match the whole of a text that begins with `etcdserver: `, so its cause
-//! goes into a header of its own.
+//! The status that ends a call. Clients match the whole of a text that begins with `etcdserver: `, so its
+//! cause goes into a header of its own.
 
 use std::borrow::Cow;
 

@@ -1,5 +1,5 @@
-//! The calls that send and receive at the same time: watches, and the renewals of leases. Both work in rounds,
-//! each of which takes all requests that have arrived.
+//! The calls that send and receive at the same time: watches, and the renewals of leases. Both work in
+//! rounds, each of which takes all requests that have arrived.
 
 use std::{pin::pin, time::Duration};
 

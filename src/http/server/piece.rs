@@ -1,4 +1,5 @@
-//! The bytes that h2 is given to send. h2 accepts any amount, so only their release shows that a client reads.
+//! The bytes that h2 is given to send. h2 accepts any amount, so only their release shows that a client
+//! reads.
 
 use bytes::{Buf, Bytes};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};

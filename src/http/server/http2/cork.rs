@@ -1,5 +1,5 @@
-//! Joins the writes of an HTTP/2 connection. h2 flushes after every frame of more than 256 bytes, so a hundred
-//! answers would take a hundred system calls. An idle connection has no buffer here.
+//! Joins the writes of an HTTP/2 connection. h2 flushes after every frame of more than 256 bytes, so a
+//! hundred answers would take a hundred system calls. An idle connection has no buffer here.
 
 use std::{
     io::{self, IoSlice},

@@ -2,8 +2,8 @@
 //!
 //! h2 cuts a path off at a `#` and does not report it, so that `DELETE /data/t/row#2/c` would remove the
 //! whole row. The guard therefore decodes a copy of the frames first. It uses h2's own decoder with the same
-//! settings, so the two cannot read a head differently. A connection that begins with a gRPC call does without
-//! that decoder, which would nearly double its memory, and therefore reaches no route.
+//! settings, so the two cannot read a head differently. A connection that begins with a gRPC call does
+//! without that decoder, which would nearly double its memory, and therefore reaches no route.
 //!
 //! The guard also ends a connection whose client does not read.
 

@@ -1,8 +1,8 @@
 //! HTTP/2 (RFC 9113), for clients that choose it in their TLS handshake, or begin with it in plain text. The
 //! same app responds as over HTTP/1.1, within the same limits.
 //!
-//! A gRPC call has a service and limits of its own. It runs in its connection's task, so that all answers which
-//! are ready leave in one write.
+//! A gRPC call has a service and limits of its own. It runs in its connection's task, so that all answers
+//! which are ready leave in one write.
 //!
 //! This module uses h2 without hyper, which takes an upload that is reset with `NO_ERROR` for a whole one,
 //! and cannot give up on a response that is not read.
