@@ -64,8 +64,8 @@ groups:
 
       - alert: QuoringRequestsFailing
         expr: |
-          sum by (job) (rate(quoring_http_requests_total{route=~"/(kv|data|batch|txn|message|watch|leases|locks|v1).*", status=~"503|504"}[5m]))
-          / sum by (job) (rate(quoring_http_requests_total{route=~"/(kv|data|batch|txn|message|watch|leases|locks|v1).*"}[5m])) > 0.01
+          sum by (job) (rate(quoring_http_requests_total{route=~"/(kv|data|batch|txn|message|watch|leases|locks|v1|etcdserverpb).*", status=~"503|504"}[5m]))
+          / sum by (job) (rate(quoring_http_requests_total{route=~"/(kv|data|batch|txn|message|watch|leases|locks|v1|etcdserverpb).*"}[5m])) > 0.01
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -174,6 +174,32 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is at {{ $value | humanizePercentage }} of its limit on {{ $labels.limit }}."
           runbook: For waiting requests, spread the clients over more nodes. For unread events, find the slow readers by Send-Q in `ss -tn`. For tables, watch prefixes of fewer tables.
+
+  - name: quoring-keyspaces
+    rules:
+      - alert: QuoringKeyspaceNearlyFull
+        expr: max by (job, keyspace) (quoring_keyspace_size_bytes / quoring_keyspace_quota_bytes) > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The keyspace {{ $labels.keyspace }} of {{ $labels.job }} is at {{ $value | humanizePercentage }} of its quota."
+          runbook: Check that its clients compact, and have them delete keys. To raise the quota, run `quoring keyspace update NAME --quota SIZE`.
+
+      - alert: QuoringKeyspaceFull
+        expr: max by (job, keyspace) (quoring_keyspace_size_bytes / quoring_keyspace_quota_bytes) > 0.95
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The keyspace {{ $labels.keyspace }} of {{ $labels.job }} is full, so its puts fail or soon will."
+          runbook: Run `quoring keyspace update NAME --quota SIZE`, or delete keys and compact. Puts pass again as soon as there is room.
+
+      - alert: QuoringKeyspaceRestoreUnfinished
+        expr: max by (job, keyspace) (quoring_keyspace_restoring) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The keyspace {{ $labels.keyspace }} of {{ $labels.job }} refuses its clients, as its restore has not ended."
+          runbook: Repeat the `quoring restore` command, unless it still runs.
 
   - name: quoring-disk
     rules:

@@ -26,6 +26,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
             "split",
             "merge",
             "plan",
+            "keyspace",
         ],
     ),
     ("Backup and recovery commands", &["backup", "restore", "import", "export", "recover", "migrate"]),

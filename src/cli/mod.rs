@@ -20,6 +20,7 @@ mod health;
 mod help;
 mod hints;
 mod import_export;
+mod keyspace;
 mod lease;
 mod local;
 mod lock;
@@ -99,6 +100,7 @@ enum Command {
     Replace(replace::Replace),
     Settings(settings::Settings),
     Version(settings::version::Version),
+    Keyspace(keyspace::Keyspace),
     Get(data::Get),
     #[command(visible_alias = "set")]
     Put(data::Put),
@@ -191,6 +193,7 @@ pub fn main() -> ExitCode {
         Command::Replace(replace) => replace.run(),
         Command::Settings(settings) => settings.run(),
         Command::Version(version) => version.run(),
+        Command::Keyspace(keyspace) => keyspace.run(),
         Command::Get(get) => get.run(),
         Command::Put(put) => put.run(),
         Command::Update(update) => update.run(),

@@ -78,7 +78,7 @@ fn render(head: &[&str], rows: &[Vec<String>], output: Output) -> String {
 fn state_style(state: &str) -> Style {
     match state {
         "member" => Style::new(),
-        "ready" | "active" | "leader" | "done" => AnsiColor::Green.on_default(),
+        "ready" | "active" | "leader" | "done" | "open" => AnsiColor::Green.on_default(),
         "stopped" | "unreachable" | "inactive" | "does not respond" | "failed" => {
             AnsiColor::Red.on_default().bold()
         }

@@ -18,6 +18,7 @@ use quoring_api::{
         data::{Listed, RowWithColumns, Tables},
         diagnosis::Diagnosis,
         events::Events as ClusterEvents,
+        keyspaces::{Keyspace, KeyspaceSettings, Keyspaces},
         leases as leased,
         plans::{ChangePlan, Operations},
         recovery, shapes,
@@ -36,7 +37,8 @@ use quoring_api::{
 
 use super::{
     admin::{
-        self, backups, cluster, coordinators, inspect, limits, load, plans, restore, settings, tokens, verify,
+        self, backups, cluster, coordinators, inspect, keyspace_restore, keyspaces, limits, load, plans,
+        restore, settings, tokens, verify,
     },
     data::{batch, cells, leases, lists, locks, message, range, rows, txn, updates, watch},
     docs::{self, openapi, page},
@@ -269,6 +271,22 @@ pub(super) static ROUTES: &[Route] = &[
     control("/cluster/shards/{id}/time", Tag::Cluster, About::Shard, &[
         op(Post, "Set back the time of a shard that is ahead", run!(cluster::reset_time), Operate, Changes)
             .with(&[DryRun], Nothing, Shows(of::<TimeReset>), &[200, 404]),
+    ]),
+    control("/cluster/keyspaces", Tag::Cluster, About::Keyspace, &[
+        op(Get, "List the keyspaces of etcd's API", run!(keyspaces::list), Observe, Reads)
+            .with(&[], Nothing, Shows(of::<Keyspaces>), &[200, 409]),
+    ]),
+    control("/cluster/keyspaces/{name}", Tag::Cluster, About::Keyspace, &[
+        op(Get, "Show a keyspace", run!(keyspaces::get), Observe, Reads)
+            .with(&[], Nothing, Shows(of::<Keyspace>), &[200, 404, 409]),
+        op(Put, "Create or change a keyspace", run!(keyspaces::put), Operate, Changes)
+            .with(&[DryRun], OptionalJson(of::<KeyspaceSettings>), Shows(of::<Keyspace>), &[200, 409]),
+        op(Delete, "Remove a keyspace with all its keys", run!(keyspaces::remove), Operate, Changes)
+            .with(&[DryRun], Nothing, Text, &[200, 404, 409]),
+    ]),
+    control("/cluster/keyspaces/{name}/restore", Tag::Cluster, About::Keyspace, &[
+        op(Post, "Take a part of a keyspace from quoring restore", run!(keyspace_restore::post), Root, Changes)
+            .with(&[], Upload, Text, &[200, 202, 409, 507]),
     ]),
     control("/plan", Tag::Cluster, About::Plan, &[
         op(Post, "Preview admin actions", run!(plans::post), Observe, Reads)

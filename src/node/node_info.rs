@@ -11,7 +11,11 @@ use quoring_core::coordinator::{
 use tokio::{sync::watch, time::Instant};
 
 use super::{
-    auth::STILL_OPEN, backup, certificates, monitoring::gauges, not_ready::NotReady, recovery, restart,
+    auth::STILL_OPEN,
+    backup, certificates,
+    monitoring::{gauges, keyspaces},
+    not_ready::NotReady,
+    recovery, restart,
     roles::Roles,
 };
 use crate::{
@@ -98,6 +102,7 @@ impl NodeInfo for LocalNode {
 
     fn update_metrics(&self) {
         gauges::update(&self.roles, self.tls.as_deref());
+        keyspaces::measure(&self.roles.node);
     }
 
     fn begin_backup(&self, request: BackupRequest, deadline: Instant) -> BoxFuture<'_, Result<Job, Error>> {

@@ -13,7 +13,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 from harness import Console, launch
-from playwright.sync_api import expect, sync_playwright
+from playwright.sync_api import Route, expect, sync_playwright
 
 STEPS = []
 step = STEPS.append
@@ -456,6 +456,31 @@ def a_consul_datacenter_shows_its_keys_and_sessions(c):
 
 
 @step
+def keyspaces_show_their_size_revision_and_load(c: Console) -> None:
+    card = c.card("Keyspaces")
+    c.go("keyspaces")
+    expect(card).to_contain_text("quoring keyspace create")
+    blue = c.call("PUT", "/cluster/keyspaces/blue", {"quota": "8MiB", "min_revision": 1234567})
+    c.call("PUT", "/cluster/keyspaces/" + "g" * 64, {})
+    expect(card.locator("tbody strong")).to_have_text(["blue", "g" * 64])
+    c.look("keyspaces")
+    c.fill("Find keyspaces", "blu")
+    cells = ["blue", "open", "0 B of 8.0 MiB", "0", "1234567", "0", str(blue["shard"]), re.compile(r"\w")]
+    expect(card.locator("td")).to_have_text(cells)
+
+    def answer_as_a_busy_cluster(route: Route) -> None:
+        blue.update(writes=blue["writes"] + 1000, size_bytes=7 << 20)
+        route.fulfill(json={"keyspaces": [blue], "unavailable_shards": [9]})
+
+    c.page.route("**/cluster/keyspaces", answer_as_a_busy_cluster)
+    expect(card).to_contain_text(re.compile("1 shard did not answer.*nearly full"))
+    expect(card.locator('[data-label="Writes/s"]')).to_have_text(re.compile("^[1-9]"))
+    c.page.unroute("**/cluster/keyspaces")
+    c.call("DELETE", "/cluster/keyspaces/blue")
+    expect(card).to_contain_text("No keyspace matches.")
+
+
+@step
 def backups_show_their_progress(c):
     def begin(name, speed):
         c.press("Back up…")
@@ -685,7 +710,7 @@ def a_token_signs_in_and_its_rights_hold(c):
     c.secret = root
     sign_in(observer)
     views = c.page.get_by_role("navigation", name="Views").locator("a")
-    expect(views).to_have_text(["Overview", "Shards", "Nodes", "Backups"])
+    expect(views).to_have_text(["Overview", "Shards", "Nodes", "Backups", "Keyspaces"])
     for view in ["Shards", "Nodes", "Backups"]:
         views.get_by_text(view).click()
         expect(c.card("Workers" if view == "Nodes" else view).locator("tbody tr").first).to_be_visible()

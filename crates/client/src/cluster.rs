@@ -1,4 +1,4 @@
-//! The calls about the cluster: its state, members, plans, settings, backups and recovery.
+//! The calls about the cluster: its state, members, plans, settings, keyspaces, backups and recovery.
 
 use std::fmt::Display;
 
@@ -17,8 +17,8 @@ use super::{
     Client, Error, IDEMPOTENCY_KEY, Operation, Request, Response,
     types::{
         BackupJob, BackupRequest, BackupSchedule, ChangePlan, Cluster, ClusterEvents, Coordinators,
-        Diagnosis, RecoveryPlan, RecoveryRequest, ScheduleStatus, SettingsDocument, VerificationReport,
-        Versions, Warning,
+        Diagnosis, Keyspace, Keyspaces, RecoveryPlan, RecoveryRequest, ScheduleStatus, SettingsDocument,
+        VerificationReport, Versions, Warning,
     },
     url::Path,
 };
@@ -189,6 +189,29 @@ impl Client {
     /// Raises the cluster version, by default to the newest.
     pub fn raise_version(&self, to: Option<u32>) -> Operation<'_, Versions> {
         self.operation(Method::POST, cluster("version").query(&[("version", to.map(|to| to.to_string()))]))
+    }
+}
+
+/// # Keyspaces of etcd's API
+impl Client {
+    /// Returns the keyspaces of all shards that answer.
+    pub async fn keyspaces(&self) -> Result<Keyspaces, Error> {
+        self.json(Method::GET, cluster("keyspaces")).await
+    }
+
+    /// Returns one keyspace.
+    pub async fn keyspace(&self, name: &str) -> Result<Keyspace, Error> {
+        self.json(Method::GET, cluster("keyspaces").segment(name)).await
+    }
+
+    /// Creates a keyspace, or changes the given settings, such as `{"quota": "8GiB"}`.
+    pub fn put_keyspace(&self, name: &str, settings: &Value) -> Operation<'_, Keyspace> {
+        self.operation(Method::PUT, cluster("keyspaces").segment(name)).with_body(settings)
+    }
+
+    /// Deletes all keys of a keyspace, which refuses its clients until it is created again.
+    pub fn remove_keyspace(&self, name: &str) -> Operation<'_, ()> {
+        self.plain_operation(Method::DELETE, cluster("keyspaces").segment(name))
     }
 }
 

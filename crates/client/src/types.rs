@@ -6,6 +6,7 @@ pub use quoring_api::{
         backups::{BackupRequest, BackupSchedule, Job as BackupJob, ScheduleStatus},
         diagnosis::{Diagnosis, Finding, Severity},
         events::{Event as ClusterEvent, Events as ClusterEvents},
+        keyspaces::{Keyspace, Keyspaces},
         plans::ChangePlan,
         recovery::{RecoveryPlan, Request as RecoveryRequest},
         settings::SettingsDocument,

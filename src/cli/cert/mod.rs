@@ -9,7 +9,8 @@ use std::{
 
 use clap::{Args, Subcommand};
 
-use self::rotation::{Survey, failed};
+use self::rotation::Survey;
+pub(super) use self::rotation::{failed, local_dir};
 use super::exit::{Failure, print_line};
 use crate::runtime::{
     shell::quote,
@@ -103,7 +104,7 @@ impl Cert {
 
     /// Also finds the CA of `quoring up --tls`, which is in the cluster's data directory.
     fn surveyed_dir(&self, survey: &Survey) -> PathBuf {
-        self.dir.clone().or_else(|| survey.local_dir()).unwrap_or_else(|| self.dir().to_owned())
+        self.dir.clone().or_else(|| local_dir(&survey.connection)).unwrap_or_else(|| self.dir().to_owned())
     }
 
     fn make_authority(&self) -> Result<(), Failure> {

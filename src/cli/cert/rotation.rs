@@ -42,20 +42,10 @@ pub(super) struct Survey {
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     wait: Duration,
     #[command(flatten)]
-    connection: Connection,
+    pub(super) connection: Connection,
 }
 
 impl Survey {
-    /// Returns the directory with the CA's key of `./cluster.toml`, unless another cluster is asked.
-    pub(super) fn local_dir(&self) -> Option<PathBuf> {
-        let launcher = Launcher::open(Path::new(Config::DEFAULT_PATH), "quoring".into()).ok()?;
-        let is_asked = !self.connection.names_server()
-            || launcher.nodes().iter().any(|node| self.connection.names_local_port(node.port));
-        // The parent of a bare file name would be empty.
-        let dir = Path::new(".").join(&launcher.config().tls.as_ref()?.ca).parent()?.to_owned();
-        (is_asked && dir.join("ca.key").exists()).then_some(dir)
-    }
-
     pub(super) fn status(&self, dir: &Path) -> Result<(), Failure> {
         let rotation = CertDirectory::open(dir).rotation().map_err(failed)?;
         let (nodes, missing) = self.until(|node| {
@@ -130,7 +120,17 @@ impl Survey {
     }
 }
 
-pub(super) fn failed(error: anyhow::Error) -> Failure {
+/// Returns the directory with the CA's key of `./cluster.toml`, unless another cluster is asked.
+pub(in crate::cli) fn local_dir(connection: &Connection) -> Option<PathBuf> {
+    let launcher = Launcher::open(Path::new(Config::DEFAULT_PATH), "quoring".into()).ok()?;
+    let is_asked = !connection.names_server()
+        || launcher.nodes().iter().any(|node| connection.names_local_port(node.port));
+    // The parent of a bare file name would be empty.
+    let dir = Path::new(".").join(&launcher.config().tls.as_ref()?.ca).parent()?.to_owned();
+    (is_asked && dir.join("ca.key").exists()).then_some(dir)
+}
+
+pub(in crate::cli) fn failed(error: anyhow::Error) -> Failure {
     Failure::Failed(format!("{error:#}"))
 }
 

@@ -50,6 +50,7 @@ kinds! {
     REPLICA_DIVERGED = "replica-diverged" Critical 0;
     AUDIT_LOG_FAILING = "audit-log-failing" Critical 0;
     CERTIFICATE_ABOUT_TO_EXPIRE = "certificate-about-to-expire" Critical 0;
+    KEYSPACE_FULL = "keyspace-full" Critical 0;
     REQUESTS_FAILING = "requests-failing" Critical 5;
     NODE_DOWN = "node-down" Warning 0;
     NETWORK_CUT = "network-cut" Warning 0;
@@ -67,6 +68,8 @@ kinds! {
     CERTIFICATE_EXPIRING = "certificate-expiring" Warning 0;
     CONNECTIONS_REFUSED = "connections-refused" Warning 0;
     LOG_LINES_DROPPED = "log-lines-dropped" Warning 0;
+    KEYSPACE_NEARLY_FULL = "keyspace-nearly-full" Warning 0;
+    KEYSPACE_RESTORE_UNFINISHED = "keyspace-restore-unfinished" Warning 10;
     DISK_LOW = "disk-low" Warning 10;
     SLOW_SYNCS = "slow-syncs" Warning 10;
     SLOW_COMMITS = "slow-commits" Warning 10;

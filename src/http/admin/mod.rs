@@ -5,6 +5,8 @@ pub(super) mod cluster;
 pub(super) mod coordinators;
 mod index;
 pub(super) mod inspect;
+pub(super) mod keyspace_restore;
+pub(super) mod keyspaces;
 pub(super) mod limits;
 pub(super) mod load;
 pub(super) mod plans;

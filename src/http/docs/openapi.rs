@@ -183,6 +183,7 @@ fn names(route: &Route, components: &mut Components) -> Vec<Value> {
         About::Shard => (of::<ShardId>, "The shard's id."),
         About::Coordinator => (of::<Name>, "The coordinator's number, or its HOST:PORT."),
         About::Plan => (of::<Name>, "The 'id' of the plan."),
+        About::Keyspace => (of::<Name>, "The keyspace's name."),
         About::Lease => (of::<Name>, "The lease's id."),
         About::Key | About::Lock | About::ConsulKey => {
             (of::<Name>, "UTF-8, 1 to 1024 bytes, percent-encoded; slashes need no encoding.")

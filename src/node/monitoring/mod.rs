@@ -4,6 +4,7 @@ mod backups;
 mod debug;
 pub(super) mod faults;
 pub(super) mod gauges;
+pub(super) mod keyspaces;
 pub(super) mod leaders;
 pub(super) mod load;
 pub(super) mod readiness;

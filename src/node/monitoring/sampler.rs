@@ -6,7 +6,7 @@ use quoring_api::bodies::diagnosis::{Finding, Severity, Vitals};
 use tokio::time::{Instant, interval_at};
 
 use super::{
-    gauges,
+    gauges, keyspaces,
     samples::{Counters, Exposition},
     state::{Measured, Monitor},
     symptoms::Symptoms,
@@ -61,7 +61,8 @@ fn measure(roles: &Roles, monitor: &Monitor) -> (Counters, Vitals, Vec<Finding>)
     let disk = monitor.config.dir.as_deref().and_then(|dir| rustix::fs::statvfs(dir).ok());
     vitals.disk_bytes = disk.map(|disk| disk.f_blocks.saturating_mul(disk.f_frsize));
 
-    let findings = Symptoms { roles, monitor, metrics: &exposition, now: &counters }.findings();
+    let mut findings = Symptoms { roles, monitor, metrics: &exposition, now: &counters }.findings();
+    findings.extend(keyspaces::findings(&roles.node, &keyspaces::measure(&roles.node)));
     (counters, vitals, findings)
 }
 

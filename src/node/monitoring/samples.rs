@@ -11,8 +11,8 @@ use crate::{
 };
 
 /// The routes of requests for data begin with these paths, as in the alert `QuoringRequestsFailing`.
-const DATA_PATHS: [&str; 9] =
-    ["/kv", "/data", "/batch", "/txn", "/message", "/watch", "/leases", "/locks", "/v1/"];
+const DATA_PATHS: [&str; 10] =
+    ["/kv", "/data", "/batch", "/txn", "/message", "/watch", "/leases", "/locks", "/v1/", "/etcdserverpb."];
 
 /// The series of a text in the format of Prometheus: name, labels and value.
 pub(super) struct Exposition<'a>(Vec<(&'a str, &'a str, f64)>);

@@ -2,7 +2,7 @@
 //! `http` exposes it at `/metrics`.
 //!
 //! Not here: the code that records values. Invariants: every metric name is listed in [`METRICS`], and no
-//! label has values that grow with the data: routes are counted by template, never by path.
+//! label but `keyspace` has values that grow with the data: routes are counted by template, never by path.
 
 pub mod latency;
 mod names;
@@ -28,6 +28,9 @@ pub const LATENCY_BUCKETS_SECONDS: &[f64] = &[
 /// Interval at which histogram samples are folded into buckets. Until then each sample takes 8 bytes of
 /// memory.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The gauges of keyspaces, as text. The recorder cannot forget a series, and these end with a leadership.
+pub(crate) static KEYSPACE_GAUGES: Mutex<String> = Mutex::new(String::new());
 
 /// Why the recorder could not be installed.
 #[derive(Debug, thiserror::Error)]
@@ -60,7 +63,7 @@ pub fn install() -> Result<PrometheusHandle, InstallError> {
         }
         // `increase()` misses the first event of a counter that appears with it.
         if metric.kind == Kind::Counter
-            && ![HTTP_REQUESTS_TOTAL, PROCESS_CPU_SECONDS_TOTAL].contains(&metric.name)
+            && ![HTTP_REQUESTS_TOTAL, ETCD_REQUESTS_TOTAL, PROCESS_CPU_SECONDS_TOTAL].contains(&metric.name)
         {
             metrics::counter!(metric.name).increment(0);
         }
@@ -98,9 +101,15 @@ pub fn render(recorder: &PrometheusHandle) -> String {
     }
     let mut text = recorder.render();
     // The recorder's counters are integers, and whole seconds are too coarse for a rate.
-    let cpu = METRICS.iter().find(|metric| metric.name == PROCESS_CPU_SECONDS_TOTAL);
-    if let Some((Metric { name, help, .. }, seconds)) = cpu.zip(process.cpu_seconds_total) {
-        text += &format!("# HELP {name} {help}\n# TYPE {name} counter\n{name} {seconds}\n");
+    if let Some(seconds) = process.cpu_seconds_total {
+        text += &heading(PROCESS_CPU_SECONDS_TOTAL, "counter");
+        text += &format!("{PROCESS_CPU_SECONDS_TOTAL} {seconds}\n");
     }
-    text
+    text + KEYSPACE_GAUGES.lock().as_str()
+}
+
+/// Returns the lines before the series of a metric that the recorder does not keep.
+pub(crate) fn heading(name: &str, kind: &str) -> String {
+    let help = METRICS.iter().find(|metric| metric.name == name).map_or("", |metric| metric.help);
+    format!("# HELP {name} {help}\n# TYPE {name} {kind}\n")
 }

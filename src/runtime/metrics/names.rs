@@ -232,6 +232,22 @@ table! {
         "Ended leases in the shards that this node leads whose cells could not be removed lately.";
     Counter LOCKS_GRANTED_TOTAL = "quoring_locks_granted_total"
         "Requests for a lock that this node has granted.";
+    Counter ETCD_REQUESTS_TOTAL = "quoring_etcd_requests_total"
+        "Calls of etcd's API that this node has answered, by keyspace, method and gRPC code.";
+    Gauge ETCD_WATCHES = "quoring_etcd_watches"
+        "Open watches of etcd's API on this node, by keyspace.";
+    Gauge KEYSPACE_SIZE_BYTES = "quoring_keyspace_size_bytes"
+        "Size of the keys and history of each keyspace that this node leads.";
+    Gauge KEYSPACE_QUOTA_BYTES = "quoring_keyspace_quota_bytes"
+        "Quota of each keyspace that this node leads.";
+    Gauge KEYSPACE_REVISION = "quoring_keyspace_revision"
+        "Revision of each keyspace that this node leads.";
+    Gauge KEYSPACE_KEYS = "quoring_keyspace_keys"
+        "Keys of each keyspace that this node leads.";
+    Gauge KEYSPACE_LEASES = "quoring_keyspace_leases"
+        "Leases of each keyspace that this node leads.";
+    Gauge KEYSPACE_RESTORING = "quoring_keyspace_restoring"
+        "For each keyspace that this node leads, 1 while a restore keeps its clients out, else 0.";
     Counter AUDIT_FAILURES_TOTAL = "quoring_audit_failures_total"
         "Failed attempts to write the audit log.";
     Counter LOG_LINES_DROPPED_TOTAL = "quoring_log_lines_dropped_total"

@@ -20,7 +20,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use quoring_client::tls::pem;
+use quoring_client::tls::{ClientFiles, client_config, pem};
 use rcgen::{KeyPair, PublicKeyData as _};
 use rustls::pki_types::CertificateDer;
 use x509_parser::{certificate::X509Certificate, parse_x509_certificate};
@@ -90,8 +90,19 @@ impl CertDirectory {
         Self { path: path.to_owned(), _lock: File::open(path).ok().filter(|dir| dir.lock().is_ok()) }
     }
 
-    pub(crate) fn can_sign(&self) -> bool {
-        self.signer().is_ok()
+    /// Fails with the reason why the directory cannot sign.
+    pub(crate) fn check_signer(&self) -> Result<()> {
+        self.signer().map(drop)
+    }
+
+    /// Returns whether `NAME.pem` and `NAME.key` are a valid certificate and key for the client of this name.
+    pub(crate) fn has_client(&self, name: &str) -> bool {
+        let [cert, key] = ["pem", "key"].map(|extension| self.path.join(format!("{name}.{extension}")));
+        let (Ok(chain), Ok(trusted)) = (read(&cert), read(&self.path.join("ca.pem"))) else { return false };
+        common_name(&chain[0]).as_deref() == Some(name)
+            && hosts_of(&chain[0]).is_empty()
+            && authority_of(&chain, &trusted).is_some()
+            && client_config(ClientFiles { ca: None, identity: Some((&cert, &key)) }).is_ok()
     }
 
     /// Makes a CA, which succeeds the present one if there is one. Returns whether there was.

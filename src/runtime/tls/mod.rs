@@ -15,6 +15,7 @@ mod expiry;
 mod handshakes;
 mod in_use;
 mod names;
+mod probe;
 mod secret;
 mod secret_file;
 mod socket;
@@ -54,6 +55,7 @@ use self::{
 pub(crate) use self::{
     directory::{CertDirectory, Holder, Rotation},
     in_use::AuthoritiesInUse,
+    probe::asks_for_certificate,
     secret::SecretDigests,
 };
 use crate::runtime::throttle::Throttle;

@@ -15,7 +15,8 @@ const VALID: Duration = Duration::from_secs(3650 * 24 * 3600);
 fn settings(data_dir: &Path) -> config::Tls {
     let file = |name| data_dir.join("tls").join(name);
     let (cert, key, ca) = (file("node.pem"), file("node.key"), file("ca.pem"));
-    config::Tls { cert, key, ca, client_auth: ClientAuth::Off, mode: TlsMode::Required }
+    // A client of etcd's API chooses its keyspace by a certificate.
+    config::Tls { cert, key, ca, client_auth: ClientAuth::Optional, mode: TlsMode::Required }
 }
 
 /// Returns the settings of nodes that use the certificates in this `data_dir`, if there are any.
@@ -38,7 +39,7 @@ pub(super) fn make(data_dir: &Path, name: &str) -> Result<config::Tls, Error> {
         if existing(data_dir).is_some() {
             return Ok(());
         }
-        if !dir.can_sign() {
+        if dir.check_signer().is_err() {
             dir.add_authority(name, VALID)?;
         }
         dir.issue("node", Holder::Node(&["localhost", "127.0.0.1", "::1"].map(str::to_owned)), VALID)

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use quoring_api::{format, restore::UPLOAD_FORMAT};
+use quoring_core::shard::etcd::Change;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
@@ -63,6 +65,7 @@ fn call(node: Http, method: &'static str, template: &str, name: &str) -> Call {
     let is_cell = matches!(template, "/kv/{key}" | "/data/{table}/{row}/{column}");
     let body = match (method, template) {
         ("PUT", "/auth/tokens/{name}/limits") => json!({"stored_bytes": "1MiB"}).to_string(),
+        ("PUT", "/cluster/keyspaces/{name}") => json!({"quota": "1MiB"}).to_string(),
         ("PUT", _) => "x".to_owned(),
         ("POST", "/auth/tokens") => json!({"name": name, "rights": [{"cluster": ["read"]}]}).to_string(),
         ("PATCH", "/auth/tokens/{name}") => json!({"ttl": "1h"}).to_string(),
@@ -92,6 +95,9 @@ fn call(node: Http, method: &'static str, template: &str, name: &str) -> Call {
     let call = node.call(method, path).body(body);
     match template {
         "/ping" => call.query("id=openapi&port=9"),
+        "/cluster/keyspaces/{name}/restore" => {
+            call.body(format::encode::<UPLOAD_FORMAT>(&Change::FinishRestore { id: 1 }))
+        }
         "/backup" => call.timeout(HEAL),
         "/cluster/settings" if method == "PATCH" => call.header("if-match", "*"),
         "/kv" | "/data/{table}" if method == "DELETE" => call.query("prefix=openapi-none"),

@@ -17,6 +17,10 @@ use rustix::{
 use serde_json::{Value, json};
 
 use super::verify::{falsify, start_run, until_report};
+use crate::etcd::{
+    client::{Etcd, until_ok},
+    tenants::{begin_restore, set_quota},
+};
 use crate::harness::{
     Cluster, Disk, HEAL, Http, Load, Node, Prometheus, Raw, Role, Spec, WallClock, can_mount, check_named,
     decided, eventually, free_port, quoring,
@@ -54,6 +58,7 @@ async fn panels_have_data_and_alerts_fire_at_their_faults() {
     drill.restart_the_leader().await;
     drill.move_to_a_bad_disk().await;
     drill.overdo_the_watches().await;
+    drill.fill_a_keyspace().await;
     drill.lose_the_nodes().await;
 
     let rules = drill.prometheus.get("rules").await.unwrap();
@@ -305,6 +310,19 @@ impl Drill {
         stream::iter(0..820).for_each_concurrent(32, watch).await;
         self.until_firing(&["WatchersReset"], Some(&self.cluster.nodes[0])).await;
         self.until_firing(&["WatchLimitNear"], None).await;
+    }
+
+    async fn fill_a_keyspace(&self) {
+        let (gateway, etcd) = (self.gateway(), Etcd::plain(self.gateway().port).await);
+        until_ok(async || etcd.put("large", vec![0; 90 << 10]).await).await;
+        for (call, alert) in [
+            (set_quota(gateway, "default", "100KiB"), "KeyspaceNearlyFull"),
+            (set_quota(gateway, "default", "91KiB"), "KeyspaceFull"),
+            (begin_restore(gateway, "default"), "KeyspaceRestoreUnfinished"),
+        ] {
+            decided(call).await.is(200);
+            self.until_firing(&[alert], None).await;
+        }
     }
 
     async fn lose_the_nodes(&self) {

@@ -136,6 +136,7 @@ async fn nothing_changes_by_a_dry_run_or_without_consent() {
     cluster.restart_all().await;
     let node = cluster.nodes[0].http();
     node.post("/auth/tokens", &json!({ "name": "name", "rights": [] })).await.is(201);
+    decided(node.put("/cluster/keyspaces/name", "")).await.is(200);
     let placed = layout(&at_rest(&cluster).await);
     let worker = placed[&1].first().unwrap().clone();
     let holds = placed.values().filter(|voters| voters.contains(&worker)).count();
@@ -146,7 +147,9 @@ async fn nothing_changes_by_a_dry_run_or_without_consent() {
     let state = async || {
         let status = node.get("/cluster").await.json();
         let (verified, tables) = (node.get("/cluster/verify").await.text(), node.get("/data").await.text());
-        json!([status["epoch"], status["backups"], verified, tables, audited().matches("applied").count()])
+        let revision = node.get("/cluster/keyspaces/name").await.json()["revision"].take();
+        let applied = audited().matches("applied").count();
+        json!([status["epoch"], status["backups"], verified, tables, revision, applied])
     };
     let before = state().await;
 
@@ -186,6 +189,9 @@ async fn nothing_changes_by_a_dry_run_or_without_consent() {
         ("version raise", "safe: "),
         ("verify", "safe: "),
         ("backup create /dev/null/backup", "RISKY: "),
+        ("keyspace create default", "safe: "),
+        ("keyspace update name --min-revision 9", "RISKY: "),
+        ("keyspace remove name", "RISKY: "),
         ("auth token create other", "safe: "),
         ("auth token update name --cluster read", "safe: "),
         ("auth token limits name --none", "safe: "),

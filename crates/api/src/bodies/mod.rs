@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod data;
 pub mod diagnosis;
 pub mod events;
+pub mod keyspaces;
 pub mod leases;
 pub mod plans;
 pub mod recovery;

@@ -64,7 +64,7 @@ export function statusLine() {
 
 export const footer = () => h("footer.bottom",
   h("span", location.host, live.cluster && ` · cluster version ${live.cluster.version} · epoch ${live.cluster.epoch}`),
-  h("span", h("kbd", "1"), "–", h("kbd", "8"), " views ", h("kbd", "/"), " search"));
+  h("span", h("kbd", "1"), "–", h("kbd", "9"), " views ", h("kbd", "/"), " search"));
 
 export const signInForm = () => h("main.sign-in", { key: "sign-in" },
   h("form.card", { onsubmit: submitting(({ secret }) => signIn(secret.trim())) },

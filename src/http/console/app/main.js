@@ -7,6 +7,7 @@ import { empty } from "../base/parts.js";
 import { href, route } from "../base/route.js";
 import { backupsView, refreshBackups, refreshSchedule } from "../cluster/backups.js";
 import { refreshCharts } from "../cluster/charts.js";
+import { keyspacesView, refreshKeyspaces } from "../cluster/keyspaces.js";
 import { live, refreshCluster, refreshDiagnosis, refreshEvents } from "../cluster/live.js";
 import { nodesView } from "../cluster/nodes.js";
 import { overview } from "../cluster/overview.js";
@@ -57,6 +58,7 @@ const VIEWS = [
   { id: "leases", title: "Leases", draw: ofData(leasesView), isPolled: true, ...READING },
   { id: "consul", title: "Consul", draw: ofData(consulView), isPolled: true, ...READING_CONSUL },
   { id: "tokens", title: "Tokens", draw: ofCluster(tokensView), refresh: refreshTokens, ...MANAGING },
+  { id: "keyspaces", title: "Keyspaces", draw: ofCluster(keyspacesView), refresh: refreshKeyspaces, ...OBSERVING },
 ];
 
 const viewOf = (id) => VIEWS.find((view) => view.id === id);

@@ -8,6 +8,10 @@ use serde_json::json;
 
 use super::site::Site;
 use crate::{
+    etcd::{
+        client::{Etcd, RESOURCE_EXHAUSTED, until_error, until_ok},
+        tenants::{begin_restore, set_quota},
+    },
     faults::{corruption::MEMTABLES, verify::restart_with_value},
     harness::{Disk, HEAL, Role, Spec, Stream, decided, eventually},
 };
@@ -144,4 +148,24 @@ async fn shards_are_split_moved_and_relieved() {
         decided(gateway.post("/txn", &json!({ "then": puts })).bearer(&token)).await.is(200);
     }
     site.until_all_gone().await;
+}
+
+#[tokio::test]
+async fn a_keyspace_that_is_full_or_half_restored() {
+    let site = Site::start("remedy-keyspace", Spec { nodes: 1, ..Spec::both_roles() }).await;
+    let (node, root) = (site.node(0).http(), site.token());
+    let secret = site.until_passes("auth token create tenant --allow read,write,list:etcd/default").await;
+    let etcd = Etcd::tls(node.port, &site.cluster.dir.path().join("tls"), None).await.bearer(&secret);
+    let put = async || etcd.put("large", vec![0; 90 << 10]).await;
+    until_ok(&put).await;
+    for (quota, failure) in [("100KiB", "KeyspaceNearlyFull"), ("91KiB", "KeyspaceFull")] {
+        decided(set_quota(node, "default", quota).bearer(&root)).await.is(200);
+        until_error(RESOURCE_EXHAUSTED, "mvcc: database space exceeded", &put).await;
+        site.follow(&site.see(failure, 0).await).await;
+    }
+    until_ok(&put).await;
+
+    decided(begin_restore(node, "default").bearer(&root)).await.is(200);
+    site.run("keyspace update default --quota 1GiB").await.fails(1, &["being restored"]);
+    site.follow(&site.see("KeyspaceRestoreUnfinished", 0).await).await;
 }

@@ -1,0 +1,200 @@
+//! `/cluster/keyspaces`: lists, configures and removes the keyspaces of etcd's API. Only their shards know
+//! them, so these requests need no coordinator.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use quoring_api::{
+    bodies::{
+        keyspaces::{self as body, KeyspaceSettings, Keyspaces},
+        plans::Preview,
+        tokens::DataRight,
+    },
+    format::ClusterVersion,
+};
+use quoring_core::{
+    shard::etcd::{self, Answer, Change, Limit, Phase, Refusal, Revision, Status},
+    version_epoch,
+};
+use tokio::time::Instant;
+
+use super::{limits::size, plans};
+use crate::{
+    cluster::{
+        diagnosis::words,
+        router::{
+            Consistency,
+            etcd::{Failure, Keyspace},
+        },
+        rpc::shard::UNEXPECTED_REPLY,
+    },
+    http::{
+        error::{Kind, Problem},
+        input::json::{self, Object},
+        routing::{
+            access::check,
+            request::Call,
+            response::{self, Response},
+        },
+    },
+};
+
+/// The most shards that one list asks at once.
+const MAX_PARALLEL_KEYSPACE_READS: usize = 64;
+
+/// The time for one shard to answer a list. A shard that is down must leave time for the others.
+const KEYSPACE_LIST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// `GET /cluster/keyspaces`.
+pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
+    call.require_version(ClusterVersion::OPTIONS)?;
+    let (router, deadline) = (&call.gateway.inspection()?.router, call.deadline);
+    let shards: Vec<_> =
+        call.backend().require_map()?.arcs().map(|(arc, shard)| (shard.group, arc)).collect();
+    let asked = stream::iter(shards).map(|shard| async move {
+        let deadline = deadline.min(Instant::now() + KEYSPACE_LIST_TIMEOUT);
+        (shard.0, Box::pin(router.keyspaces_of(shard, Consistency::Linearizable, deadline)).await)
+    });
+    let (mut answers, mut list) = (asked.buffer_unordered(MAX_PARALLEL_KEYSPACE_READS), Keyspaces::default());
+    while let Some((shard, answer)) = answers.next().await {
+        list.unavailable_shards.extend(answer.is_err().then_some(shard));
+        for status in answer.into_iter().flatten().filter(exists) {
+            list.keyspaces.push(show(&call, status)?);
+        }
+    }
+    list.keyspaces.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    list.unavailable_shards.sort_unstable();
+    response::json(&list)
+}
+
+/// `GET /cluster/keyspaces/{name}`.
+pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
+    let [name] = call.take_names()?;
+    let status = find(&call, &name).await?;
+    response::json(&show(&call, status)?)
+}
+
+/// `PUT /cluster/keyspaces/{name}`.
+pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
+    let [name] = call.take_names()?;
+    let settings: KeyspaceSettings = match call.body.is_empty() {
+        true => KeyspaceSettings::default(),
+        false => json::parse::<Object<_>>(&call.body, "an object with a 'quota' or a 'min_revision'")?.0,
+    };
+    let quota_bytes = settings.quota.map(size).transpose()?;
+    // To etcd, zero means the default.
+    if quota_bytes == Some(0) {
+        return Err(Problem::invalid("a quota of 0 would refuse all puts; give a size, such as 2GiB"));
+    }
+    let min_revision = settings.min_revision.unwrap_or(0).try_into().unwrap_or(Revision::MAX);
+    if call.is_dry_run {
+        let status = open(&call, &name)?.status(call.deadline).await.map_err(problem)?;
+        let action = format!("{} the keyspace {name}", if exists(&status) { "change" } else { "create" });
+        return plans::respond(None, vec![action], preview(&call, &status, quota_bytes, min_revision)?);
+    }
+    let status = change(&call, &name, Change::Configure { quota_bytes, min_revision }).await?;
+    response::json(&show(&call, status)?)
+}
+
+fn preview(
+    call: &Call,
+    status: &Status,
+    quota_bytes: Option<u64>,
+    min_revision: Revision,
+) -> Result<Preview, Problem> {
+    let epoch = call.backend().require_map()?.epoch;
+    let refused = |why: Refusal| Ok(Preview::refused(epoch, problem(why.into()).detail.into()));
+    if status.phase == Phase::Restoring {
+        return refused(Refusal::Restoring);
+    }
+    let mut preview = Preview::accepted(epoch);
+    if quota_bytes.is_some_and(|quota| quota < status.size_bytes) {
+        preview.add_risk("the keyspace is larger than this quota, so it will refuse puts".into());
+    }
+    if min_revision > status.revision {
+        if min_revision > version_epoch::jump(0, call.backend().clock().now()).unwrap_or(0) as Revision {
+            return refused(Refusal::Exceeds(Limit::Revision));
+        }
+        if exists(status) {
+            preview.add_risk("the keyspace will lose its history, and all its watches will end".into());
+        }
+    }
+    Ok(preview)
+}
+
+/// `DELETE /cluster/keyspaces/{name}`. An operator needs the same permissions as for deleting a whole table.
+pub(crate) async fn remove(mut call: Call) -> Result<Response, Problem> {
+    let [name] = call.take_names()?;
+    let table = format!("etcd/{name}");
+    for right in DataRight::ALL {
+        let describe = || format!("'{right}' on all rows of table {table:?}");
+        check(&call.caller, |rights| rights.allows_table(right, &table), describe)?;
+    }
+    let status = find(&call, &name).await?;
+    if call.is_dry_run {
+        // The risk names no number, because a confirmation holds only while the risks stay the same.
+        let mut preview = Preview::accepted(call.backend().require_map()?.epoch);
+        preview.add_risk("all its keys will be deleted, and only a backup can bring them back".into());
+        let action = format!("remove the keyspace {name} with {}", words::counted(status.keys, "key"));
+        return plans::respond(None, vec![action], preview);
+    }
+    change(&call, &name, Change::Remove).await?;
+    Ok(response::text("OK"))
+}
+
+pub(super) fn open(call: &Call, name: &str) -> Result<Keyspace, Problem> {
+    if !etcd::is_name(name) {
+        return Err(Problem::invalid(
+            "a keyspace's name must be 1 to 64 of A-Z a-z 0-9 . _ - : @ and begin with a letter or a digit",
+        ));
+    }
+    call.require_version(ClusterVersion::OPTIONS)?;
+    Ok(Keyspace::new(&call.gateway.inspection()?.router, name))
+}
+
+fn exists(status: &Status) -> bool {
+    matches!(status.phase, Phase::Open | Phase::Restoring)
+}
+
+async fn find(call: &Call, name: &str) -> Result<Status, Problem> {
+    let status = open(call, name)?.status(call.deadline).await.map_err(problem)?;
+    Some(status)
+        .filter(exists)
+        .ok_or_else(|| Problem::new(Kind::NotFound, format!("there is no keyspace {name}")))
+}
+
+async fn change(call: &Call, name: &str, change: Change) -> Result<Status, Problem> {
+    match Box::pin(open(call, name)?.write(change, 0, call.deadline)).await.map_err(problem)? {
+        Answer::Status(status) => Ok(status),
+        _ => Err(Problem::new(Kind::Unknown, UNEXPECTED_REPLY)),
+    }
+}
+
+pub(super) fn problem(failure: Failure) -> Problem {
+    match failure {
+        Failure::Failed(error) => error.into(),
+        Failure::Refused(Refusal::Sweeping) => {
+            Problem::new(Kind::Unavailable, "the keyspace's old keys are still being deleted; try again")
+        }
+        Failure::Refused(Refusal::Restoring) => {
+            Problem::new(Kind::Refused, "the keyspace is being restored; finish that restore first")
+        }
+        Failure::Refused(Refusal::Exceeds(limit)) => Problem::new(Kind::Refused, limit.to_string()),
+        Failure::Refused(other) => {
+            Problem::new(Kind::Refused, format!("the keyspace refuses this: {other:?}"))
+        }
+    }
+}
+
+fn show(call: &Call, status: Status) -> Result<body::Keyspace, Problem> {
+    let (map, place) = (call.backend().require_map()?, call.backend().locate(&etcd::row(&status.name))?);
+    let mut shown = body::Keyspace::default();
+    shown.name = status.name;
+    shown.state = if status.phase == Phase::Restoring { "restoring" } else { "open" }.into();
+    (shown.revision, shown.compacted_revision) = (status.revision, status.compacted);
+    (shown.size_bytes, shown.quota_bytes) = (status.size_bytes, status.quota_bytes);
+    (shown.keys, shown.leases, shown.writes) = (status.keys, status.leases, status.writes);
+    shown.shard = place.group;
+    shown.leader = place.leader.and_then(|node| Some(map.workers.get(&node)?.id.clone()));
+    Ok(shown)
+}
