@@ -7,7 +7,7 @@ use std::{env, path::Path, process::Command};
 
 /// What the binary is built from. A commit that changes none of it needs no new build, so the binary may name
 /// an earlier commit with the same sources.
-const SOURCES: [&str; 12] = [
+const SOURCES: [&str; 14] = [
     ".cargo/config.toml",
     "Cargo.lock",
     "Cargo.toml",
@@ -18,6 +18,8 @@ const SOURCES: [&str; 12] = [
     "crates/client/src",
     "crates/core/Cargo.toml",
     "crates/core/src",
+    "crates/etcd/Cargo.toml",
+    "crates/etcd/src",
     "raft-store/Cargo.toml",
     "raft-store/src",
 ];
