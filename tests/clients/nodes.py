@@ -11,7 +11,7 @@ import ssl
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -57,8 +57,7 @@ class Node:
         cluster = self._cluster
         peers = ",".join(f"127.0.0.1:{node.port}" for node in cluster.nodes)
         command = [cluster.binary, "serve", str(self.port), f"node-{self.port}", "--peers", peers, "--threads", "1"]
-        if cluster.ca:
-            command += ["--tls-cert", "tls/node.pem", "--tls-key", "tls/node.key", "--tls-ca", "tls/ca.pem"]
+        command += cluster.flags
         with open(cluster.dir / f"{self.port}.log", "ab") as log:
             self.process = subprocess.Popen(dying_with_caller(command), cwd=cluster.dir, stdout=log, stderr=log)
 
@@ -104,11 +103,14 @@ class Node:
 
 
 class Cluster:
-    def __init__(self, *, has_tls: bool = False, partitioner: str = "xxh3") -> None:
+    def __init__(self, *, has_tls: bool = False, partitioner: str = "xxh3", flags: Sequence[str] = ()) -> None:
         self.binary = os.environ["CLIENTS_QUORING"]
         self.dir = Path(tempfile.mkdtemp(prefix="quoring-clients-"))
         self.root: str | None = None
         self.ca = str(self.dir / "tls/ca.pem") if has_tls else None
+        self.flags = list(flags)
+        if has_tls:
+            self.flags += ["--tls-cert", "tls/node.pem", "--tls-key", "tls/node.key", "--tls-ca", "tls/ca.pem"]
         ports: set[int] = set()
         while len(ports) < 3:
             ports.add(free_port())

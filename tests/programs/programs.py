@@ -1,4 +1,4 @@
-"""What the tests of this folder share: three nodes behind the manual's nginx, and a place for other programs."""
+"""What the tests of this folder share: a place for other programs, and three nodes behind the manual's nginx."""
 
 import contextlib
 import http.client
@@ -16,7 +16,6 @@ from pathlib import Path
 from nodes import Cluster, eventually, free_port
 
 ROOT = Path(__file__).parents[2]
-GUIDE = (ROOT / "docs/guide/consul.md").read_text()
 GUIDE_ADDRESS = "127.0.0.1:8001"
 
 
@@ -33,19 +32,15 @@ def ask(port, method, path, body=None, headers=None):
     return response.status, json.loads(content) if is_json else content
 
 
-class ProgramTest(unittest.TestCase):
-    """The programs reach the nodes through nginx, at `self.port`. They listen on loopback, and check for no update."""
+class Workplace(unittest.TestCase):
+    """A directory in which programs run. They listen on loopback, and check for no update."""
+
+    page: str
 
     def setUp(self):
-        self.cluster = Cluster()
-        self.addCleanup(self.cluster.close)
         self.dir = Path(tempfile.mkdtemp(prefix="quoring-programs-"))
         self.addCleanup(shutil.rmtree, self.dir)
         self.user = {}
-        if os.getuid() == 0:
-            nobody = pwd.getpwnam("nobody")
-            os.chown(self.dir, nobody.pw_uid, nobody.pw_gid)
-            self.user = {"user": nobody.pw_uid, "group": nobody.pw_gid, "extra_groups": []}
         self.port = free_port()
         self.env = {
             "PATH": f"{os.environ['PROGRAMS_PATH']}:/usr/bin:/bin",
@@ -56,23 +51,11 @@ class ProgramTest(unittest.TestCase):
             "SNOWFLAKE_DISABLE_PLATFORM_DETECTION": "true",
             "DBUS_SESSION_BUS_ADDRESS": "disabled:",
         }
-        self.start_balancer()
-
-    def start_balancer(self):
-        ports = iter(node.port for node in self.cluster.nodes)
-        site = (ROOT / "deploy/nginx.conf").read_text()
-        site = re.sub(r"10\.0\.0\.\d:8080", lambda _: f"127.0.0.1:{next(ports)}", site)
-        site = site.replace("listen 80;", f"listen 127.0.0.1:{self.port};")
-        folders = "".join(f"{kind}_temp_path {kind};" for kind in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"])
-        main = "daemon off; master_process off; pid nginx.pid; events {}"
-        (self.dir / "nginx.conf").write_text(f"{main} http {{ access_log off; {folders}\n{site} }}")
-        program = shutil.copy(os.environ["PROGRAMS_NGINX"], self.dir)
-        self.start("nginx", program, "-e", "stderr", "-p", str(self.dir), "-c", "nginx.conf")
-        eventually("nginx answers", lambda: ask(self.port, "GET", "/v1/status/leader")[0] == 200)
 
     def guide(self, name):
         """Returns the block of the guide with this name, for this test's address."""
-        [block] = re.findall(rf"^```\w+ {name}\n(.*?)^```", GUIDE, re.MULTILINE | re.DOTALL)
+        text = (ROOT / "docs/guide" / self.page).read_text()
+        [block] = re.findall(rf"^```\w+ {name}\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
         return block.replace(GUIDE_ADDRESS, f"127.0.0.1:{self.port}")
 
     def start(self, name, *command):
@@ -101,6 +84,34 @@ class ProgramTest(unittest.TestCase):
             for log in sorted(self.dir.glob("*.log")):
                 error.add_note(f"--- {log.name}\n{log.read_text(errors='replace')[-3000:]}")
             raise
+
+
+class ProgramTest(Workplace):
+    """Programs for Consul's API. They reach three nodes through the manual's nginx, at `self.port`."""
+
+    page = "consul.md"
+
+    def setUp(self):
+        self.cluster = Cluster()
+        self.addCleanup(self.cluster.close)
+        super().setUp()
+        if os.getuid() == 0:
+            nobody = pwd.getpwnam("nobody")
+            os.chown(self.dir, nobody.pw_uid, nobody.pw_gid)
+            self.user = {"user": nobody.pw_uid, "group": nobody.pw_gid, "extra_groups": []}
+        self.start_balancer()
+
+    def start_balancer(self):
+        ports = iter(node.port for node in self.cluster.nodes)
+        site = (ROOT / "deploy/nginx.conf").read_text()
+        site = re.sub(r"10\.0\.0\.\d:8080", lambda _: f"127.0.0.1:{next(ports)}", site)
+        site = site.replace("listen 80;", f"listen 127.0.0.1:{self.port};")
+        folders = "".join(f"{kind}_temp_path {kind};" for kind in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"])
+        main = "daemon off; master_process off; pid nginx.pid; events {}"
+        (self.dir / "nginx.conf").write_text(f"{main} http {{ access_log off; {folders}\n{site} }}")
+        program = shutil.copy(os.environ["PROGRAMS_NGINX"], self.dir)
+        self.start("nginx", program, "-e", "stderr", "-p", str(self.dir), "-c", "nginx.conf")
+        eventually("nginx answers", lambda: ask(self.port, "GET", "/v1/status/leader")[0] == 200)
 
     def kv(self, method, key, body=None):
         """Sends a request to a key, again after each 500. Returns the body, or `None` for a 404."""
