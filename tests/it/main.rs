@@ -12,6 +12,7 @@ mod bad_input;
 mod cli;
 mod consul;
 mod cuts;
+mod etcd;
 mod examples;
 mod faults;
 mod folders;

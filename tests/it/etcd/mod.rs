@@ -1,0 +1,11 @@
+//! etcd's API on real processes. The programs that use it are tested by `.ci/test programs`.
+
+mod calls;
+pub(crate) mod client;
+mod faults;
+mod refusals;
+mod restores;
+mod rights;
+mod site;
+pub(crate) mod tenants;
+mod watches;
