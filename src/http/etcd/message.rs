@@ -69,6 +69,22 @@ impl Message {
         })
     }
 
+    /// Returns the most bytes that the message of a notice holds, and the bytes of its missing values.
+    pub(super) fn estimate(notice: &Notice) -> (usize, usize) {
+        let (mut held, mut missing) = (USUAL_SKELETON_BYTES, 0);
+        if let Notice::Events { events, wants_previous, .. } = notice {
+            for event in events {
+                let previous = event.previous.as_ref().filter(|_| *wants_previous);
+                for entry in std::iter::once(&event.entry).chain(previous) {
+                    // An entry's own overhead covers its numbers and its slot.
+                    held += entry.size_bytes();
+                    missing += if entry.value.is_none() { entry.record.value_bytes as usize } else { 0 };
+                }
+            }
+        }
+        (held, missing)
+    }
+
     /// Returns its length on the wire.
     pub(super) fn length(&self) -> usize {
         self.skeleton.len() + self.value_bytes

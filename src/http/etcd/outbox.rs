@@ -23,7 +23,7 @@ use super::{
     status::Status,
 };
 use crate::{
-    cluster::router::Consistency,
+    cluster::router::{Consistency, etcd::Notice},
     http::{
         limits::{MAX_ETCD_CALL_TIME, WRITE_STALL_TIMEOUT},
         server::piece::Piece,
@@ -171,7 +171,21 @@ impl<'c> Outbox<'c> {
         } else {
             message.length().min(2 * ANSWER_PIECE_BYTES)
         };
-        let bytes = held + missing.min(VALUE_BATCH_BYTES) + pieces;
+        self.hold(held + missing.min(VALUE_BATCH_BYTES) + pieces).await
+    }
+
+    /// Reserves the memory of a notice that is not encoded yet, beside that of the round's backlog. Streams
+    /// share their events, but each encoding is a copy of all keys.
+    pub(super) async fn prepare(&mut self, notice: &Notice, backlog_bytes: usize) -> Result<(), Status> {
+        let (held, missing) = Message::estimate(notice);
+        if held <= FREE_STREAM_BYTES {
+            return Ok(());
+        }
+        let bytes = backlog_bytes + held + missing.min(VALUE_BATCH_BYTES) + 2 * STREAM_PIECE_BYTES;
+        Box::pin(self.hold(bytes)).await
+    }
+
+    async fn hold(&mut self, bytes: usize) -> Result<(), Status> {
         match self.memory.as_mut().filter(|memory| memory.bytes() >= bytes) {
             // A stream keeps its memory for the whole round.
             Some(_) if self.is_stream => {}

@@ -48,6 +48,8 @@ const MAX_KEYSPACE_WATCHES: usize = 65_536;
 const MAX_KEYSPACE_WIDE_READS: usize = 2;
 /// Its streams that ask the shard for the revision at once.
 const MAX_KEYSPACE_ROUNDS: usize = 256;
+/// Its streams that have taken events, and wait for their memory.
+const MAX_UNRESERVED_NOTICES: usize = 32;
 /// Its writes at the shard, in bytes.
 const MAX_KEYSPACE_WRITE_BYTES: usize = 4 << 20;
 /// The least that a write counts for, in bytes.
@@ -97,6 +99,7 @@ impl Shares {
                 backlog_reads: Allowance::new(MAX_KEYSPACE_WIDE_READS, "reads of history"),
                 value_reads: Allowance::new(MAX_KEYSPACE_WIDE_READS, "reads of large values"),
                 rounds: Allowance::new(MAX_KEYSPACE_ROUNDS, "requests on streams"),
+                notices: Allowance::new(MAX_UNRESERVED_NOTICES, "streams that wait for memory"),
                 write_bytes: Allowance::new(MAX_KEYSPACE_WRITE_BYTES, "bytes of writes"),
                 next_wide_write: Mutex::new(Instant::now()),
                 bodies: part(BODY_BUDGET, &gateway.body_memory),
@@ -123,6 +126,7 @@ pub(super) struct Share {
     pub(super) backlog_reads: Allowance,
     pub(super) value_reads: Allowance,
     pub(super) rounds: Allowance,
+    pub(super) notices: Allowance,
     pub(super) write_bytes: Allowance,
     next_wide_write: Mutex<Instant>,
     pub(super) bodies: Part,

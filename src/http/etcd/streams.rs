@@ -208,14 +208,22 @@ async fn begin_round(
 }
 
 async fn send_notices(call: &Call<'_>, watches: &mut Watches, outbox: &mut Outbox<'_>) -> Result<(), Status> {
-    let mut next = watches.take();
-    // Most streams have no event in most rounds.
-    let account = if next.is_some() { call.authorize(DataRight::Read)? } else { None };
-    while let Some((revision, notice)) = next {
+    let (deadline, mut is_first, mut account) = (Instant::now() + WRITE_STALL_TIMEOUT, true, None);
+    loop {
+        // A stream with memory takes no turn, because those with a turn may be waiting for that memory.
+        let turn =
+            if outbox.memory.is_none() { Some(call.share.notices.wait(1, deadline).await?) } else { None };
+        let Some((revision, notice)) = watches.take() else { break };
+        // Most streams have no event in most rounds.
+        if std::mem::take(&mut is_first) {
+            account = call.authorize(DataRight::Read)?;
+        }
+        let backlog_bytes = watches.backlog_bytes();
+        outbox.prepare(&notice, backlog_bytes).await?;
+        drop(turn);
         let message = Message::of_notice(call.header(revision), notice);
         let pause = account.as_ref().map(|account| account.charge_stream(message.length()));
         if let Some(pause) = pause.filter(|pause| !pause.is_zero()) {
-            outbox.flush().await?;
             sleep(pause).await;
         }
         // If a compaction has taken the values, the client learns of it when it resumes.
@@ -226,7 +234,6 @@ async fn send_notices(call: &Call<'_>, watches: &mut Watches, outbox: &mut Outbo
             None => status,
         };
         outbox.add(message).await.map_err(unsent)?;
-        next = watches.take();
     }
     outbox.flush().await
 }

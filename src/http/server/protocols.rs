@@ -125,6 +125,10 @@ where
     S: AsyncRead + AsyncWrite + Unread + Unpin + Send + 'static,
 {
     let (addr, signals) = (client.addr, Arc::clone(&client.signals));
+    // The first request has arrived already, and may be answered before the stop is awaited.
+    if *server.gateway.shutting_down.borrow() {
+        signals.begin_shutdown();
+    }
     let idle_timeout = server.idle_limit(client.reserved);
     let app = server.app.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
