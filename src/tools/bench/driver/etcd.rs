@@ -1,31 +1,26 @@
 //! A connection to etcd, for comparison: its gRPC API (v3) over HTTP/2.
 //!
-//! This implements only the part of gRPC and protobuf that a few messages need (github.com/grpc/grpc,
-//! doc/PROTOCOL-HTTP2.md; etcd's api/etcdserverpb/rpc.proto): the frame header of five bytes, and
-//! a few fields each of `PutRequest`, `TxnRequest`, `RangeRequest` and their responses. That avoids a
-//! second HTTP server, a code generator and its compiler in this program, and the load client costs no more
-//! for etcd than for Quoring. Reads are linearizable, as is etcd's default without `serializable`.
+//! Reads are linearizable, as is etcd's default without `serializable`.
 //! Like etcd's own client (clientv3), it switches to another member at once when a connection breaks, a
 //! member reports that it cannot serve, or a response times out. A request that a member reports as not
 //! started is sent to another member.
 
 use std::sync::Arc;
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use h2::client::SendRequest;
 use http::{HeaderMap, Method, Request, Uri, Version, header};
+use prost::Message;
 use quoring_api::error::Outcome;
 use quoring_client::Server;
+use quoring_etcd::{
+    self as etcd, Compare, Operand, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp,
+    TxnRequest, TxnResponse,
+};
 use tokio::sync::Mutex;
 
 use super::{
     connection::{Servers, open_tcp},
-    etcd_messages::{
-        FRAME_BYTES, KEY, PUT_VALUE, RANGE_END, RANGE_KEYS_ONLY, RANGE_LIMIT, RANGE_RESPONSE_KVS,
-        TXN_FAILURE, TXN_RESPONSE_RESPONSES, TXN_RESPONSE_SUCCEEDED, TXN_SUCCESS, begin, count_fields, field,
-        finish, keys_listed, push_bytes, push_comparison, push_get_op, push_put_op, push_range_comparison,
-        push_range_op, push_varint, revision, values_read,
-    },
     function::Function,
 };
 use crate::{
@@ -41,8 +36,16 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// HTTP/2 flow-control window of a connection, in bytes.
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
+/// Length of the header before a message: a flag for compression (0: none) and the message's length.
+const FRAME_BYTES: usize = 5;
+
+/// The target of a comparison that is the revision of a key's last change.
+const TARGET_MOD: i32 = 2;
+/// The result of a comparison whose target must be below the given value.
+const RESULT_LESS: i32 = 2;
+
 /// Maximum number of operations in a transaction (etcd's default of `--max-txn-ops`).
-const MAX_TXN_OPS: u64 = 128;
+const MAX_TXN_OPS: usize = 128;
 /// Maximum size of a transaction with more than one operation, in bytes; etcd accepts up to 1.5 MiB
 /// (`--max-request-bytes`).
 const TXN_BYTES: usize = 1 << 20;
@@ -118,9 +121,7 @@ pub(super) struct Etcd {
     shared: Arc<Shared>,
     channel: Option<Channel>,
     abandoned: Option<u64>,
-    message: BytesMut,
-    reply: Vec<u8>,
-    name: Vec<u8>,
+    reply: BytesMut,
     pub(super) layout: Layout,
     /// The size of the messages, without the overhead of HTTP/2.
     pub(super) traffic: Traffic,
@@ -132,9 +133,7 @@ impl Etcd {
             shared,
             channel: None,
             abandoned: None,
-            message: BytesMut::new(),
-            reply: Vec::new(),
-            name: Vec::new(),
+            reply: BytesMut::new(),
             layout: Layout::Flat,
             traffic: Traffic::default(),
         }
@@ -150,32 +149,19 @@ impl Etcd {
 
     /// Reads a value.
     pub(super) async fn get(&mut self, key: u64) -> Result<Success, Failure> {
-        self.name(key);
-        begin(&mut self.message);
-        push_bytes(&mut self.message, KEY, &self.name);
-        let found = self.range().await?;
-        Ok(Success { absent: found == 0, cells: 0 })
+        Ok(Success { absent: self.range(self.one(key)).await?.kvs.is_empty(), cells: 0 })
     }
 
     /// Reads consecutive keys, starting with `from`, with their values.
     pub(super) async fn scan(&mut self, from: u64, rows: u32) -> Result<Success, Failure> {
-        self.name(from);
-        begin(&mut self.message);
-        push_bytes(&mut self.message, KEY, &self.name);
         // A zero byte means "all keys from there on".
-        push_bytes(&mut self.message, RANGE_END, &[0]);
-        self.message.put_u8(RANGE_LIMIT);
-        push_varint(&mut self.message, rows.into());
-        Ok(Success { absent: false, cells: self.range().await? })
+        let request = RangeRequest { range_end: "\0".into(), limit: rows.into(), ..self.one(from) };
+        Ok(counted(self.range(request).await?.kvs.len()))
     }
 
     /// Writes a value.
     pub(super) async fn put(&mut self, key: u64, value: &[u8]) -> Result<Success, Failure> {
-        self.name(key);
-        begin(&mut self.message);
-        push_bytes(&mut self.message, KEY, &self.name);
-        push_bytes(&mut self.message, PUT_VALUE, value);
-        self.call(|channel| &channel.put, Outcome::Unknown).await?;
+        self.call(|channel| &channel.put, frame(&self.put_request(key, value)), Outcome::Unknown).await?;
         Ok(Success::default())
     }
 
@@ -185,180 +171,154 @@ impl Etcd {
         &mut self,
         cells: impl Iterator<Item = (u64, &'v str)>,
     ) -> Result<Success, Failure> {
-        let (mut written, mut waiting) = (0, 0);
-        begin(&mut self.message);
+        let (mut written, mut bytes, mut ops) = (0, 0, Vec::new());
         for (key, value) in cells {
-            self.name(key);
-            if waiting == MAX_TXN_OPS || (waiting > 0 && self.message.len() + value.len() > TXN_BYTES) {
-                written += self.txn(std::mem::take(&mut waiting)).await?;
-                begin(&mut self.message);
+            if ops.len() == MAX_TXN_OPS || (!ops.is_empty() && bytes + value.len() > TXN_BYTES) {
+                written += self.apply(std::mem::take(&mut ops), Outcome::Unknown).await?.len();
+                bytes = 0;
             }
-            push_put_op(&mut self.message, &self.name, value.as_bytes());
-            waiting += 1;
+            ops.push(self.put_op(key, value));
+            bytes += value.len();
         }
-        if waiting > 0 {
-            written += self.txn(waiting).await?;
+        if !ops.is_empty() {
+            written += self.apply(ops, Outcome::Unknown).await?.len();
         }
-        Ok(Success { absent: false, cells: written })
+        Ok(counted(written))
     }
 
     /// Lists the keys that share a prefix with `key`, without their values.
     pub(super) async fn list(&mut self, key: u64) -> Result<Success, Failure> {
-        self.begin_list(key);
-        self.message.put_slice(&[RANGE_KEYS_ONLY, 1]);
-        Ok(Success { absent: false, cells: self.range().await? })
-    }
-
-    /// Begins a `RangeRequest` for the keys that share a prefix with `key`.
-    fn begin_list(&mut self, key: u64) {
-        let (from, to) = bounds(&mut self.name, self.layout, key);
-        begin(&mut self.message);
-        push_bytes(&mut self.message, KEY, from);
-        push_bytes(&mut self.message, RANGE_END, to);
+        Ok(counted(self.range(RangeRequest { keys_only: true, ..self.siblings(key) }).await?.kvs.len()))
     }
 
     /// Reads the keys that share a prefix with `key` and writes that key, in one call.
     pub(super) async fn list_and_put(&mut self, key: u64, value: &str) -> Result<Success, Failure> {
-        let (from, to) = bounds(&mut self.name, self.layout, key);
-        begin(&mut self.message);
-        push_range_op(&mut self.message, from, to);
-        self.name(key);
-        push_put_op(&mut self.message, &self.name, value.as_bytes());
-        self.txn(2).await?;
-        Ok(Success { absent: false, cells: self.reply.get(FRAME_BYTES..).and_then(keys_listed).unwrap_or(0) })
+        let ops = vec![range_op(self.siblings(key)), self.put_op(key, value)];
+        Ok(counted(self.apply(ops, Outcome::Unknown).await?.iter().flat_map(found).count()))
     }
 
     /// Runs a function once; `None` after a conflict.
     pub(super) async fn attempt(&mut self, function: Function<'_>) -> Result<Option<Success>, Failure> {
-        let mut cells = 0;
-        match function {
+        let (request, cells) = match function {
             Function::Transfer(changes) => {
-                self.read_all(changes.iter().map(|(key, _)| *key)).await?;
-                self.begin_sums(&changes)?;
+                let read = self.apply(self.gets(changes.iter().map(|(key, _)| *key)), Outcome::None).await?;
+                (self.sums(&changes, &read)?, 0)
             }
             Function::ListAndPut(key, value) => {
-                self.begin_list(key);
-                cells = self.range().await?;
-                let read_at = self.reply.get(FRAME_BYTES..).and_then(revision).unwrap_or(0);
-                let (from, to) = bounds(&mut self.name, self.layout, key);
-                begin(&mut self.message);
-                push_range_comparison(&mut self.message, from, to, read_at);
-                self.name(key);
-                push_put_op(&mut self.message, &self.name, value.as_bytes());
+                let read = self.range(self.siblings(key)).await?;
+                let next = read.header.unwrap_or_default().revision.saturating_add(1);
+                // Unlike Quoring's digest, this condition does not notice a delete.
+                let compare = vec![Compare { result: RESULT_LESS, ..changed_at(self.siblings(key), next) }];
+                let success = vec![self.put_op(key, value)];
+                (TxnRequest { compare, success, failure: Vec::new() }, read.kvs.len())
             }
-        }
-        Ok(self.commit().await?.then_some(Success { absent: false, cells }))
+        };
+        Ok(self.txn(request, Outcome::Unknown).await?.succeeded.then_some(counted(cells)))
     }
 
     /// Writes two values in one transaction, whatever their size.
     pub(super) async fn put_both(&mut self, cells: [(u64, &str); 2]) -> Result<Success, Failure> {
-        begin(&mut self.message);
-        for (key, value) in cells {
-            self.name(key);
-            push_put_op(&mut self.message, &self.name, value.as_bytes());
-        }
-        Ok(Success { absent: false, cells: self.txn(2).await? })
+        let ops = cells.map(|(key, value)| self.put_op(key, value)).into();
+        Ok(counted(self.apply(ops, Outcome::Unknown).await?.len()))
     }
 
     /// Adds amounts to keys: reads them, and writes the sums if no key has changed meanwhile. A transaction
     /// whose comparison fails reads the keys again, so that each further attempt is only one call.
     pub(super) async fn add(&mut self, changes: &[(u64, i64)]) -> Result<Success, Failure> {
-        self.read_all(changes.iter().map(|(key, _)| *key)).await?;
+        let gets = self.gets(changes.iter().map(|(key, _)| *key));
+        let mut read = self.apply(gets.clone(), Outcome::None).await?;
         loop {
-            self.begin_sums(changes)?;
-            for (key, _) in changes {
-                self.name(*key);
-                push_get_op(&mut self.message, TXN_FAILURE, &self.name);
-            }
-            if self.commit().await? {
+            let request = TxnRequest { failure: gets.clone(), ..self.sums(changes, &read)? };
+            let response = self.txn(request, Outcome::Unknown).await?;
+            if response.succeeded {
                 return Ok(Success::default());
             }
+            read = response.responses;
         }
     }
 
-    /// Begins a transaction that adds amounts to the numbers just read, unless their keys have changed.
-    fn begin_sums(&mut self, changes: &[(u64, i64)]) -> Result<(), Failure> {
-        let read = self.numbers_read(changes.len())?;
-        begin(&mut self.message);
-        for ((key, by), (number, revision)) in changes.iter().zip(read) {
-            self.name(*key);
-            push_comparison(&mut self.message, &self.name, revision);
-            push_put_op(&mut self.message, &self.name, number.saturating_add(*by).to_string().as_bytes());
+    /// Returns a transaction that adds amounts to the numbers read, unless their keys have changed.
+    fn sums(&self, changes: &[(u64, i64)], read: &[ResponseOp]) -> Result<TxnRequest, Failure> {
+        let mut request = TxnRequest::default();
+        for (&(key, by), (number, revision)) in changes.iter().zip(numbers(read)?) {
+            request.compare.push(changed_at(self.one(key), revision));
+            request.success.push(self.put_op(key, &number.saturating_add(by).to_string()));
         }
-        Ok(())
-    }
-
-    /// Sends a transaction, and returns whether its comparisons held.
-    async fn commit(&mut self) -> Result<bool, Failure> {
-        self.call(|channel| &channel.txn, Outcome::Unknown).await?;
-        let message = self.reply.get(FRAME_BYTES..).unwrap_or_default();
-        Ok(field(message, TXN_RESPONSE_SUCCEEDED).is_some_and(|flag| flag == [1]))
+        Ok(request)
     }
 
     /// Reads numbers in one transaction.
     pub(super) async fn balances(&mut self, keys: &[u64]) -> Result<Vec<i64>, Failure> {
-        self.read_all(keys.iter().copied()).await?;
-        Ok(self.numbers_read(keys.len())?.into_iter().map(|(number, _)| number).collect())
+        let read = self.apply(self.gets(keys.iter().copied()), Outcome::None).await?;
+        Ok(numbers(&read)?.into_iter().map(|(number, _)| number).collect())
     }
 
-    /// Sends a transaction that only reads, which etcd serves without its log.
-    async fn read_all(&mut self, keys: impl Iterator<Item = u64>) -> Result<(), Failure> {
-        begin(&mut self.message);
-        for key in keys {
-            self.name(key);
-            push_get_op(&mut self.message, TXN_SUCCESS, &self.name);
+    fn one(&self, key: u64) -> RangeRequest {
+        let mut name = Vec::new();
+        self.layout.push_key(&mut name, key);
+        RangeRequest { key: name.into(), ..Default::default() }
+    }
+
+    /// Returns the request for the keys that share a prefix with `key`.
+    fn siblings(&self, key: u64) -> RangeRequest {
+        let mut prefix = Vec::new();
+        self.layout.push_prefix(&mut prefix, key);
+        // Only digits follow the prefix, and the colon follows the digits.
+        let range_end = [&prefix[..], b":"].concat().into();
+        RangeRequest { key: prefix.into(), range_end, ..Default::default() }
+    }
+
+    fn gets(&self, keys: impl Iterator<Item = u64>) -> Vec<RequestOp> {
+        keys.map(|key| range_op(self.one(key))).collect()
+    }
+
+    fn put_request(&self, key: u64, value: &[u8]) -> PutRequest {
+        PutRequest { key: self.one(key).key, value: Bytes::copy_from_slice(value), ..Default::default() }
+    }
+
+    fn put_op(&self, key: u64, value: &str) -> RequestOp {
+        RequestOp { request: Some(etcd::Request::Put(self.put_request(key, value.as_bytes()))) }
+    }
+
+    /// Sends a transaction without comparisons. If it only reads, etcd serves it without its log.
+    async fn apply(&mut self, ops: Vec<RequestOp>, outcome: Outcome) -> Result<Vec<ResponseOp>, Failure> {
+        Ok(self.txn(TxnRequest { success: ops, ..Default::default() }, outcome).await?.responses)
+    }
+
+    async fn txn(&mut self, request: TxnRequest, outcome: Outcome) -> Result<TxnResponse, Failure> {
+        self.call(|channel| &channel.txn, frame(&request), outcome).await?;
+        let response: TxnResponse = self.decode(outcome)?;
+        let ops = if response.succeeded { request.success.len() } else { request.failure.len() };
+        if response.responses.len() != ops || (request.compare.is_empty() && !response.succeeded) {
+            let detail = "the response does not match the transaction".to_owned();
+            return Err(Failure { cause: Cause::Broken, outcome, detail });
         }
-        self.call(|channel| &channel.txn, Outcome::None).await
+        Ok(response)
     }
 
-    /// Returns the `count` numbers that the last transaction has read, each with its revision.
-    fn numbers_read(&self, count: usize) -> Result<Vec<(i64, u64)>, Failure> {
-        let values = self.reply.get(FRAME_BYTES..).and_then(values_read).unwrap_or_default();
-        let numbers: Vec<_> = values
-            .into_iter()
-            .filter_map(|(text, revision)| Some((parse_balance(text)?, revision)))
-            .collect();
-        if numbers.len() == count { Ok(numbers) } else { Err(Failure::no_balance()) }
+    async fn range(&mut self, request: RangeRequest) -> Result<RangeResponse, Failure> {
+        self.call(|channel| &channel.range, frame(&request), Outcome::None).await?;
+        self.decode(Outcome::None)
     }
 
-    /// Sends a transaction of `ops` operations.
-    async fn txn(&mut self, ops: u64) -> Result<u64, Failure> {
-        self.call(|channel| &channel.txn, Outcome::Unknown).await?;
-        let message = self.reply.get(FRAME_BYTES..).unwrap_or_default();
-        match count_fields(message, TXN_RESPONSE_RESPONSES) {
-            Some(done) if done == ops => Ok(done),
-            _ => Err(Failure {
-                cause: Cause::Broken,
-                outcome: Outcome::Unknown,
-                detail: format!("the response is not a TxnResponse to {ops} operations"),
-            }),
-        }
-    }
-
-    fn name(&mut self, key: u64) {
-        self.name.clear();
-        self.layout.push_key(&mut self.name, key);
-    }
-
-    /// Sends a range request and returns the number of keys found.
-    async fn range(&mut self) -> Result<u64, Failure> {
-        self.call(|channel| &channel.range, Outcome::None).await?;
-        let message = self.reply.get(FRAME_BYTES..).unwrap_or_default();
-        count_fields(message, RANGE_RESPONSE_KVS).ok_or_else(|| Failure {
+    /// Decodes the last response. The message shares its buffer, so no value is copied.
+    fn decode<M: Message + Default>(&mut self, outcome: Outcome) -> Result<M, Failure> {
+        self.reply.advance(FRAME_BYTES.min(self.reply.len()));
+        M::decode(self.reply.split().freeze()).map_err(|error| Failure {
             cause: Cause::Broken,
-            outcome: Outcome::None,
-            detail: "the response is not a RangeResponse".to_owned(),
+            outcome,
+            detail: error.to_string(),
         })
     }
 
-    /// Sends the message and reads the response. `outcome_without_response` is the outcome if no response
+    /// Sends a request and reads the response. `outcome_without_response` is the outcome if no response
     /// arrives.
     async fn call(
         &mut self,
         method: fn(&Channel) -> &Uri,
+        body: Bytes,
         outcome_without_response: Outcome,
     ) -> Result<(), Failure> {
-        let body = finish(&mut self.message);
         let mut tries = self.shared.members;
         let (status, message) = loop {
             self.connect().await?;
@@ -395,13 +355,37 @@ impl Etcd {
     }
 }
 
-/// Returns the bounds of the keys that share a prefix with `key`.
-fn bounds(buffer: &mut Vec<u8>, layout: Layout, key: u64) -> (&[u8], &[u8]) {
-    buffer.clear();
-    layout.push_prefix(buffer, key);
-    // Only digits follow the prefix.
-    buffer.push(b'9' + 1);
-    (&buffer[..buffer.len() - 1], buffer)
+fn frame(message: &impl Message) -> Bytes {
+    let length = message.encoded_len();
+    let mut frame = Vec::with_capacity(FRAME_BYTES + length);
+    frame.put_u8(0);
+    frame.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
+    // Writing to a Vec does not fail.
+    let _ = message.encode(&mut frame);
+    frame.into()
+}
+
+fn range_op(range: RangeRequest) -> RequestOp {
+    RequestOp { request: Some(etcd::Request::Range(range)) }
+}
+
+/// Returns the condition that the keys of a range were last changed at a revision.
+fn changed_at(RangeRequest { key, range_end, .. }: RangeRequest, revision: i64) -> Compare {
+    Compare { result: 0, target: TARGET_MOD, key, range_end, operand: Some(Operand::ModRevision(revision)) }
+}
+
+fn found(op: &ResponseOp) -> &[etcd::KeyValue] {
+    if let Some(etcd::Response::Range(range)) = &op.response { &range.kvs } else { &[] }
+}
+
+/// Returns the number that each operation has read, with its revision.
+fn numbers(read: &[ResponseOp]) -> Result<Vec<(i64, i64)>, Failure> {
+    let number = |op| found(op).first().and_then(|it| Some((parse_balance(&it.value)?, it.mod_revision)));
+    read.iter().map(|op| number(op).ok_or_else(Failure::no_balance)).collect()
+}
+
+fn counted(cells: usize) -> Success {
+    Success { absent: false, cells: cells as u64 }
 }
 
 /// The reason why a call has no status.
@@ -431,7 +415,7 @@ async fn call(
     sender: SendRequest<Bytes>,
     uri: Uri,
     body: Bytes,
-    reply: &mut Vec<u8>,
+    reply: &mut BytesMut,
 ) -> Result<(u16, String), CallError> {
     reply.clear();
     let mut request = Request::new(());
@@ -502,11 +486,8 @@ mod tests {
                         trailers.insert("grpc-status", "14".parse().unwrap());
                         trailers.insert("grpc-message", "no leader".parse().unwrap());
                     } else {
-                        let found: &[u8] = if reply == turn { &[] } else { &[0x12, 0] };
-                        let mut message = BytesMut::new();
-                        begin(&mut message);
-                        message.put_slice(found);
-                        stream.send_data(finish(&mut message), false).unwrap();
+                        let kvs = vec![etcd::KeyValue::default(); usize::from(reply != turn)];
+                        stream.send_data(frame(&RangeResponse { kvs, ..Default::default() }), false).unwrap();
                         trailers.insert("grpc-status", "0".parse().unwrap());
                     }
                     stream.send_trailers(trailers).unwrap();

@@ -3,7 +3,6 @@
 mod connection;
 mod consul;
 mod etcd;
-mod etcd_messages;
 mod function;
 mod http1;
 mod http1_txn;
