@@ -1,6 +1,6 @@
 //! Members of etcd, with their default settings.
 
-use std::{path::Path, process::Command};
+use std::{net::TcpStream, path::Path, process::Command};
 
 use serde_json::Value;
 
@@ -34,14 +34,44 @@ pub(crate) fn start(binary: &Path, dir: &Path) -> Result<Members, Error> {
 }
 
 pub(crate) fn start_members(binary: &Path, dir: &Path, count: usize) -> Result<Members, Error> {
+    start_at(&|| Command::new(binary), dir, &direct_ports(count)?)
+}
+
+/// Starts three members that use the certificates of `quoring up --tls`, and require those of their callers.
+pub(crate) fn start_secure(binary: &Path, dir: &Path, certificates: &Path) -> Result<Members, Error> {
+    let etcd = || {
+        let mut command = Command::new(binary);
+        for prefix in ["--", "--peer-"] {
+            command.arg(format!("{prefix}client-cert-auth"));
+            for (flag, file) in [("cert", "node.pem"), ("key", "node.key"), ("trusted-ca", "ca.pem")] {
+                command.arg(format!("{prefix}{flag}-file")).arg(certificates.join(file));
+            }
+        }
+        command
+    };
+    // A member lets handshakes wait until it has joined the cluster.
+    let kind = Kind { is_healthy: |port| TcpStream::connect(("127.0.0.1", port)).is_ok(), ..ETCD };
+    start_as(kind, "https", &etcd, dir, &direct_ports(3)?)
+}
+
+fn direct_ports(count: usize) -> Result<Vec<Ports>, Error> {
     let free = free_port_list(2 * count)?;
-    let ports: Vec<_> = (0..count).map(|member| Ports::direct(free[member], free[count + member])).collect();
-    start_at(&|| Command::new(binary), dir, &ports)
+    Ok((0..count).map(|member| Ports::direct(free[member], free[count + member])).collect())
 }
 
 /// Starts members at these ports. `etcd` returns the command of one, without its arguments.
 pub(crate) fn start_at(etcd: &dyn Fn() -> Command, dir: &Path, ports: &[Ports]) -> Result<Members, Error> {
-    let url = |port: u16| format!("http://127.0.0.1:{port}");
+    start_as(ETCD, "http", etcd, dir, ports)
+}
+
+fn start_as(
+    kind: Kind,
+    scheme: &str,
+    etcd: &dyn Fn() -> Command,
+    dir: &Path,
+    ports: &[Ports],
+) -> Result<Members, Error> {
+    let url = |port: u16| format!("{scheme}://127.0.0.1:{port}");
     let cluster: Vec<_> = ports
         .iter()
         .enumerate()
@@ -60,7 +90,7 @@ pub(crate) fn start_at(etcd: &dyn Fn() -> Command, dir: &Path, ports: &[Ports]) 
         command
     };
     let client_ports: Vec<_> = ports.iter().map(|ports| ports.client).collect();
-    Members::start(ETCD, dir, &client_ports, ports.iter().enumerate().map(command).collect())
+    Members::start(kind, dir, &client_ports, ports.iter().enumerate().map(command).collect())
 }
 
 fn is_healthy(port: u16) -> bool {

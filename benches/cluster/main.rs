@@ -9,6 +9,7 @@
 //! counters with etcd's, and `--watches` does so for watches, locks and leases. `--consul` compares Consul's
 //! API with Consul. `--scaling` measures what six more nodes gain, and `--soak` whether a long load changes
 //! throughput or memory. `--apart` compares with etcd across a slow network, and with slow syncs.
+//! `--kubernetes` sends the calls of kube-apiserver to etcd and to Quoring.
 
 #![allow(missing_docs)]
 
@@ -80,14 +81,15 @@ struct Options {
     #[arg(value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// How long each load is measured, and runs before that; with --applications and --watches, 1s and 300ms;
-    /// with --scaling, 4s and 2s; with --apart, 1500ms and 400ms
+    /// with --scaling, 4s and 2s; with --apart and --kubernetes, 1500ms and 400ms
     #[arg(long, default_value = "10s")]
     #[arg(default_value_if("smoke", "true", "400ms"), default_value_if("applications", "true", "1s"))]
     #[arg(default_value_if("watches", "true", "1s"), default_value_if("scaling", "true", "4s"))]
-    #[arg(default_value_if("apart", "true", "1500ms"))]
+    #[arg(default_value_if("apart", "true", "1500ms"), default_value_if("kubernetes", "true", "1500ms"))]
     duration: String,
     #[arg(long, default_value = "2s", default_value_if("applications", "true", "300ms"))]
     #[arg(default_value_if("watches", "true", "300ms"), default_value_if("apart", "true", "400ms"))]
+    #[arg(default_value_if("kubernetes", "true", "400ms"))]
     warmup: String,
     /// Only loads whose names hold this; may be repeated. Those of --watches are puts, latency, fan-out,
     /// idle, idle-minute, lock and leases. With --applications, the words folder, function, warm and restart
@@ -147,6 +149,19 @@ struct Options {
     #[arg(long, group = "beside_etcd")]
     #[arg(conflicts_with_all = ["systems", "timing", "turns", "outages", "handshakes", "growth", "against"])]
     consul: bool,
+    /// Instead of the loads: the calls of Kubernetes, on serve and etcd. Its rows for --only are updates,
+    /// gets, lists, watchers, pause, idle and disk
+    #[arg(long, group = "beside_etcd")]
+    #[arg(conflicts_with_all = ["systems", "timing", "turns", "outages", "handshakes", "growth", "against"])]
+    kubernetes: bool,
+    /// How long its row idle measures each system
+    #[arg(long, value_name = "DURATION", value_parser = duration, requires = "kubernetes")]
+    #[arg(default_value = "30s", default_value_if("smoke", "true", "3s"))]
+    idle_time: Duration,
+    /// How long its row disk writes to each system
+    #[arg(long, value_name = "DURATION", value_parser = duration, requires = "kubernetes")]
+    #[arg(default_value = "1m", default_value_if("smoke", "true", "3s"))]
+    disk_time: Duration,
     /// Instead of the loads: three nodes of serve and of etcd against nine, each node with a processor quota.
     /// Needs the right to make cgroups
     #[arg(long, group = "beside_etcd")]
@@ -169,7 +184,8 @@ struct Options {
     #[arg(conflicts_with_all = ["systems", "only", "timing", "turns", "outages", "handshakes", "growth"])]
     #[arg(conflicts_with = "beside_etcd")]
     soak: Option<Duration>,
-    /// Only try --applications, --apart, --watches, --consul or --scaling: one short round, with few keys
+    /// Only try --applications, --apart, --watches, --consul, --kubernetes or --scaling: one short round, with
+    /// few keys
     #[arg(long, requires = "beside_etcd")]
     smoke: bool,
     /// The many keys of --growth; those of --applications and --soak, where the default is 1000000
@@ -246,6 +262,7 @@ fn main() -> ExitCode {
         _ if options.apart => compare_apart(&options),
         _ if options.watches => compare_watches(&options),
         _ if options.consul => compare_consul(&options),
+        _ if options.kubernetes => compare_kubernetes(&options),
         _ => compare(&options),
     })
 }
@@ -336,6 +353,11 @@ fn compare_applications(options: &Options) -> Result<(), Error> {
 fn compare_watches(options: &Options) -> Result<(), Error> {
     let etcd = etcd(options)?.ok_or("--watches needs etcd")?;
     watches::measure(options, &etcd, &serde_json::to_value(versions(options, Some(&etcd))?)?)
+}
+
+fn compare_kubernetes(options: &Options) -> Result<(), Error> {
+    let etcd = etcd(options)?.ok_or("--kubernetes needs etcd")?;
+    watches::measure_kubernetes(options, &etcd, &serde_json::to_value(versions(options, Some(&etcd))?)?)
 }
 
 fn compare_consul(options: &Options) -> Result<(), Error> {

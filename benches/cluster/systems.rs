@@ -204,6 +204,15 @@ impl Quoring {
         self.dir.join("data/tls/ca.pem")
     }
 
+    /// Creates a keyspace in a secure cluster, with a certificate of its name beside that of the CA.
+    pub(crate) fn create_keyspace(&self, name: &str) -> Result<(), Error> {
+        let server = format!("--server=https://127.0.0.1:{}", self.servers[0]);
+        let token = format!("--token={}", self.token.as_ref().ok_or("the cluster is not secure")?);
+        let dir = format!("--dir={}", self.ca().with_file_name("").display());
+        let words = ["keyspace", "create", name, &server, &token, &dir, &self.ca_flag()];
+        output(Command::new(&self.program).args(words)).map(drop)
+    }
+
     fn ca_flag(&self) -> String {
         format!("--ca={}", self.ca().display())
     }
@@ -216,12 +225,17 @@ impl Quoring {
     }
 
     pub(crate) fn command(&self, words: &[&str]) -> Result<Vec<u8>, Error> {
-        let output = self.quoring(words).output()?;
-        if !output.status.success() {
-            return Err(String::from_utf8_lossy(&output.stderr).trim().to_owned().into());
-        }
-        Ok(output.stdout)
+        output(&mut self.quoring(words))
     }
+}
+
+/// Returns what a command prints, or fails with its error message.
+fn output(command: &mut Command) -> Result<Vec<u8>, Error> {
+    let output = command.output()?;
+    if !output.status.success() {
+        return Err(String::from_utf8_lossy(&output.stderr).trim().to_owned().into());
+    }
+    Ok(output.stdout)
 }
 
 /// A running node.

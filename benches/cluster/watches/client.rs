@@ -3,19 +3,36 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use prost::Message;
 use quoring_api::bodies::leases::{LockAnswer, NewLease};
+use quoring_etcd::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest,
+    ResponseHeader,
+};
 
 use super::{
     cluster::{Endpoint, Protocol},
     grpc::Grpc,
     http1::Http,
-    protobuf::{
-        GRANT_RESPONSE_ID, GRANT_TTL, HEADER_REVISION, KEEP_ALIVE_ID, KEEP_ALIVE_RESPONSE_TTL, LOCK_LEASE,
-        LOCK_NAME, LOCK_RESPONSE_HEADER, LOCK_RESPONSE_KEY, Message, PUT_KEY, PUT_VALUE, UNLOCK_KEY, field,
-        number,
-    },
 };
 use crate::Error;
+
+/// A request to etcd's service `Lock`, which Quoring does not serve. An unlock names the holder's key.
+#[derive(Message)]
+struct LockRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    name: Vec<u8>,
+    #[prost(int64, tag = "2")]
+    lease: i64,
+}
+
+#[derive(Message)]
+struct LockResponse {
+    #[prost(message, optional, tag = "1")]
+    header: Option<ResponseHeader>,
+    #[prost(bytes = "vec", tag = "2")]
+    key: Vec<u8>,
+}
 
 /// The id of a lease. That of etcd is a decimal number.
 pub(super) struct Lease(String);
@@ -50,9 +67,9 @@ impl Client {
     pub(super) async fn put(&mut self, table: &str, row: u64, value: &[u8]) -> Result<(), Error> {
         match self {
             Self::Etcd(etcd) => {
-                let key = format!("{table}/{row}");
-                let request = Message::default().bytes(PUT_KEY, key.as_bytes()).bytes(PUT_VALUE, value);
-                etcd.call("/etcdserverpb.KV/Put", request).await?;
+                let (key, value) = (format!("{table}/{row}").into(), value.to_vec().into());
+                let request = PutRequest { key, value, ..Default::default() };
+                etcd.call::<()>("/etcdserverpb.KV/Put", request).await?;
             }
             Self::Quoring(node) => {
                 node.ask(format_args!("PUT /data/{table}/{row}/value"), value).await?.body_of(200)?;
@@ -65,9 +82,9 @@ impl Client {
         let seconds = ttl.as_secs();
         match self {
             Self::Etcd(etcd) => {
-                let request = Message::default().number(GRANT_TTL, seconds);
-                let response = etcd.call("/etcdserverpb.Lease/LeaseGrant", request).await?;
-                Ok(Lease(number(&response, GRANT_RESPONSE_ID).ok_or("a new lease has no id")?.to_string()))
+                let request = LeaseGrantRequest { ttl: seconds.try_into()?, id: 0 };
+                let lease: LeaseGrantResponse = etcd.call("/etcdserverpb.Lease/LeaseGrant", request).await?;
+                Ok(Lease(lease.id.to_string()))
             }
             Self::Quoring(node) => {
                 let response = node.ask(format_args!("POST /leases?ttl={seconds}s"), b"").await?;
@@ -82,9 +99,10 @@ impl Client {
         let (id, seconds) = (&lease.0, ttl.as_secs());
         match self {
             Self::Etcd(etcd) => {
-                let request = Message::default().number(KEEP_ALIVE_ID, id.parse()?);
-                let response = etcd.call("/etcdserverpb.Lease/LeaseKeepAlive", request).await?;
-                Ok(number(&response, KEEP_ALIVE_RESPONSE_TTL).is_some_and(|left| left.cast_signed() > 0))
+                let request = LeaseKeepAliveRequest { id: id.parse()? };
+                let left: LeaseKeepAliveResponse =
+                    etcd.call("/etcdserverpb.Lease/LeaseKeepAlive", request).await?;
+                Ok(left.ttl > 0)
             }
             Self::Quoring(node) => {
                 let response = node.ask(format_args!("PATCH /leases/{id}?ttl={seconds}s"), b"").await?;
@@ -98,13 +116,9 @@ impl Client {
         let id = &lease.0;
         match self {
             Self::Etcd(etcd) => {
-                let request =
-                    Message::default().bytes(LOCK_NAME, name.as_bytes()).number(LOCK_LEASE, id.parse()?);
-                let response = etcd.call("/v3lockpb.Lock/Lock", request).await?;
-                let header = field(&response, LOCK_RESPONSE_HEADER).ok_or("a grant has no header")?;
-                let token = number(header, HEADER_REVISION).ok_or("a grant has no revision")?;
-                let key = field(&response, LOCK_RESPONSE_KEY).ok_or("a grant has no key")?.to_vec();
-                Ok(Held { token, key })
+                let request = LockRequest { name: name.into(), lease: id.parse()? };
+                let LockResponse { header, key } = etcd.call("/v3lockpb.Lock/Lock", request).await?;
+                Ok(Held { token: header.ok_or("a grant has no header")?.revision.try_into()?, key })
             }
             Self::Quoring(node) => {
                 let response = node.ask(format_args!("PUT /locks/{name}?lease={id}&wait=30s"), b"").await?;
@@ -119,7 +133,7 @@ impl Client {
         let id = &lease.0;
         match self {
             Self::Etcd(etcd) => {
-                etcd.call("/v3lockpb.Lock/Unlock", Message::default().bytes(UNLOCK_KEY, &held.key)).await?;
+                etcd.call::<()>("/v3lockpb.Lock/Unlock", LockRequest { name: held.key, lease: 0 }).await?;
             }
             Self::Quoring(node) => {
                 node.ask(format_args!("DELETE /locks/{name}?lease={id}"), b"").await?.body_of(200)?;

@@ -1,7 +1,13 @@
 //! The two systems as the rows see them: three nodes with their ports and processes.
 
-use std::{io, path::Path, time::Duration};
+use std::{
+    cell::RefCell,
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
+use serde_json::Value;
 use socket2::SockRef;
 use tempfile::TempDir;
 use tokio::net::TcpStream;
@@ -10,8 +16,11 @@ use crate::{
     Error, SHARDS, consul, etcd,
     growth::nodes,
     members::Members,
-    systems::{Quoring, Running, Shape},
+    systems::{Quoring, Running, Shape, System as _},
 };
+
+const SHAPE: Shape<'_> =
+    Shape { both_roles: true, shards: SHARDS, workers_only: false, secure: false, settings: "" };
 
 /// The API of a system.
 #[derive(Debug, Clone, Copy)]
@@ -39,53 +48,98 @@ impl Endpoint {
 
 enum Processes {
     Etcd(Box<Members>),
-    Consul { _running: Box<Members> },
-    Quoring { _running: Box<Quoring> },
+    Consul(Box<Members>),
+    Quoring(Box<Quoring>),
 }
 
 /// A running system, which is stopped before its directory is removed.
 pub(super) struct Cluster {
     pub(super) name: &'static str,
+    /// The nodes as they were first started.
     pub(super) nodes: Vec<Running>,
-    processes: Processes,
-    _dir: TempDir,
+    processes: RefCell<Processes>,
+    pub(super) dir: TempDir,
 }
 
 impl Cluster {
     pub(super) fn etcd(binary: &Path, parent: &Path) -> Result<Self, Error> {
-        let dir = TempDir::new_in(parent)?;
-        let members = Box::new(etcd::start(binary, dir.path())?);
-        Ok(Self { name: "etcd", nodes: members.nodes(), processes: Processes::Etcd(members), _dir: dir })
+        Self::start(parent, |dir| Ok(Processes::Etcd(etcd::start(binary, dir)?.into())))
     }
 
     pub(super) fn consul(parent: &Path) -> Result<Self, Error> {
-        let dir = TempDir::new_in(parent)?;
-        let running = Box::new(consul::start(dir.path())?);
-        let nodes = running.nodes();
-        Ok(Self { name: "Consul", nodes, processes: Processes::Consul { _running: running }, _dir: dir })
+        Self::start(parent, |dir| Ok(Processes::Consul(consul::start(dir)?.into())))
     }
 
     pub(super) fn quoring(parent: &Path) -> Result<Self, Error> {
+        Self::start(parent, |dir| Ok(Processes::Quoring(Quoring::start(dir, SHAPE)?.into())))
+    }
+
+    /// Starts etcd and Quoring with the same certificates.
+    pub(super) fn secure_pair(etcd: &Path, parent: &Path) -> Result<[Self; 2], Error> {
+        let shape = Shape { secure: true, ..SHAPE };
+        let quoring = Self::start(parent, |dir| Ok(Processes::Quoring(Quoring::start(dir, shape)?.into())))?;
+        let tls = quoring.certificates();
+        let etcd =
+            Self::start(parent, |dir| Ok(Processes::Etcd(etcd::start_secure(etcd, dir, &tls)?.into())))?;
+        Ok([etcd, quoring])
+    }
+
+    fn start(parent: &Path, start: impl Fn(&Path) -> Result<Processes, Error>) -> Result<Self, Error> {
         let dir = TempDir::new_in(parent)?;
-        let shape =
-            Shape { both_roles: true, shards: SHARDS, workers_only: false, secure: false, settings: "" };
-        let running = Box::new(Quoring::start(dir.path(), shape)?);
-        let nodes = running.nodes()?;
-        Ok(Self { name: "Quoring", nodes, processes: Processes::Quoring { _running: running }, _dir: dir })
+        let processes = start(dir.path())?;
+        let (name, nodes) = match &processes {
+            Processes::Etcd(members) => ("etcd", members.nodes()),
+            Processes::Consul(members) => ("Consul", members.nodes()),
+            Processes::Quoring(quoring) => ("Quoring", quoring.nodes()?),
+        };
+        Ok(Self { name, nodes, processes: processes.into(), dir })
+    }
+
+    /// Returns the directory with the certificates of a secure cluster of Quoring.
+    pub(super) fn certificates(&self) -> PathBuf {
+        self.dir.path().join("data/tls")
+    }
+
+    pub(super) fn create_keyspace(&self, name: &str) -> Result<(), Error> {
+        match &*self.processes.borrow() {
+            Processes::Quoring(quoring) => quoring.create_keyspace(name),
+            _ => Err(format!("{} has no keyspaces", self.name).into()),
+        }
+    }
+
+    /// Restarts the nodes that have ended, and returns when the system is healthy.
+    pub(super) fn heal(&self) -> Result<(), Error> {
+        match &mut *self.processes.borrow_mut() {
+            Processes::Etcd(members) | Processes::Consul(members) => members.heal(),
+            Processes::Quoring(quoring) => quoring.heal(),
+        }
+    }
+
+    /// Returns the process of etcd's leader, or of the node that leads the keyspace `default`.
+    pub(super) fn keyspace_leader(&self) -> Result<u32, Error> {
+        let Processes::Quoring(quoring) = &*self.processes.borrow() else { return self.leader() };
+        let (running, state) = (quoring.nodes()?, nodes::cluster(quoring.servers())?);
+        let answer = nodes::ask(running[0].port, "GET", "/cluster/keyspaces/default", "")?;
+        let keyspace: Value = serde_json::from_str(&answer.body)?;
+        let worker =
+            state["workers"].as_array().into_iter().flatten().find(|it| it["id"] == keyspace["leader"]);
+        let address = worker.and_then(|worker| worker["addr"].as_str()).unwrap_or_default();
+        let leader = running.iter().find(|node| address.ends_with(&format!(":{}", node.port)));
+        Ok(leader.ok_or_else(|| format!("no node leads {keyspace}"))?.pid)
     }
 
     /// Returns the address of a node. Numbers beyond the last node begin at the first again.
     pub(super) fn endpoint(&self, number: usize) -> Endpoint {
-        let protocol = match self.processes {
+        let protocol = match *self.processes.borrow() {
             Processes::Etcd(_) => Protocol::Etcd,
-            Processes::Consul { .. } | Processes::Quoring { .. } => Protocol::Quoring,
+            Processes::Consul(_) | Processes::Quoring(_) => Protocol::Quoring,
         };
         Endpoint { protocol, port: self.nodes[number % self.nodes.len()].port }
     }
 
     /// Returns the process of etcd's leader, or of the node that leads the most shards.
     pub(super) fn leader(&self) -> Result<u32, Error> {
-        if let Processes::Etcd(members) = &self.processes {
+        if let Processes::Etcd(members) = &*self.processes.borrow() {
             return Ok(members.leader()?.pid);
         }
         let state = nodes::cluster(&[self.endpoint(0).port])?;

@@ -1,5 +1,5 @@
 //! Watches, locks and leases beside etcd: `cargo bench --bench cluster -- --watches`. With
-//! `--consul`, the rows are those of Consul's API, beside Consul.
+//! `--consul`, the rows are those of Consul's API, beside Consul. [`kubernetes`] has those of etcd's API.
 //!
 //! Each row has new clusters, because subscriptions and freed memory outlast their watchers. Both systems
 //! stay up during a row, and take short turns in rotating order. The load comes from this program, so it
@@ -14,10 +14,10 @@ mod grpc;
 mod http1;
 mod idle;
 mod idle_floor;
+mod kubernetes;
 mod latency;
 mod leases;
 mod lock;
-mod protobuf;
 mod puts;
 mod table;
 mod turn;
@@ -56,19 +56,39 @@ const CONSUL_ROWS: [Row; 5] = [
     ("blocking", consul::blocking),
 ];
 
+const KUBERNETES_ROWS: [Row; 7] = [
+    ("updates", kubernetes::rates::updates),
+    ("gets", kubernetes::rates::gets),
+    ("lists", kubernetes::rates::lists),
+    ("watchers", kubernetes::watchers::measure),
+    ("pause", kubernetes::pause::measure),
+    ("idle", kubernetes::idle::measure),
+    ("disk", kubernetes::disk::measure),
+];
+
 pub(crate) fn measure(options: &Options, etcd: &Path, versions: &Value) -> Result<(), Error> {
-    measure_rows(options, &ROWS, || Cluster::etcd(etcd, &options.dir), versions)
+    let dir = &options.dir;
+    measure_rows(options, &ROWS, |_| Ok([Cluster::etcd(etcd, dir)?, Cluster::quoring(dir)?]), versions)
+}
+
+pub(crate) fn measure_kubernetes(options: &Options, etcd: &Path, versions: &Value) -> Result<(), Error> {
+    let start = |row: &str| match row {
+        "idle" => Cluster::secure_pair(etcd, &options.dir),
+        _ => Ok([Cluster::etcd(etcd, &options.dir)?, Cluster::quoring(&options.dir)?]),
+    };
+    measure_rows(options, &KUBERNETES_ROWS, start, versions)
 }
 
 pub(crate) fn measure_consul(options: &Options, versions: &Value) -> Result<(), Error> {
-    measure_rows(options, &CONSUL_ROWS, || Cluster::consul(&options.dir), versions)
+    let dir = &options.dir;
+    measure_rows(options, &CONSUL_ROWS, |_| Ok([Cluster::consul(dir)?, Cluster::quoring(dir)?]), versions)
 }
 
 /// Prints a table for each row. A row that fails does not keep the others from running.
 fn measure_rows(
     options: &Options,
     rows: &[Row],
-    start_other: impl Fn() -> Result<Cluster, Error>,
+    start: impl Fn(&str) -> Result<[Cluster; 2], Error>,
     versions: &Value,
 ) -> Result<(), Error> {
     options.check_only(&rows.iter().map(|(name, _)| *name).collect::<Vec<_>>())?;
@@ -80,6 +100,8 @@ fn measure_rows(
         rounds: options.rounds as usize,
         warmup: Duration::from_millis(parse_duration_ms(&options.warmup)?),
         duration: Duration::from_millis(parse_duration_ms(&options.duration)?),
+        idle_time: options.idle_time,
+        disk_time: options.disk_time,
         keys: options.few_keys,
         smoke: options.smoke,
     };
@@ -89,8 +111,7 @@ fn measure_rows(
             continue;
         }
         eprintln!("{name}: starting both systems");
-        let clusters = [start_other()?, Cluster::quoring(&options.dir)?];
-        match row(&plan, &clusters) {
+        match start(name).and_then(|clusters| row(&plan, &clusters)) {
             Ok(table) => {
                 println!("{}", table.text());
                 all.insert(name, table.json());

@@ -27,6 +27,9 @@ pub(super) struct Plan {
     pub(super) rounds: usize,
     pub(super) warmup: Duration,
     pub(super) duration: Duration,
+    /// The lengths of the single turns of the Kubernetes rows `idle` and `disk`.
+    pub(super) idle_time: Duration,
+    pub(super) disk_time: Duration,
     /// Puts choose among this many keys.
     pub(super) keys: u64,
     pub(super) smoke: bool,
@@ -58,7 +61,9 @@ impl Plan {
         let mut sides: Vec<_> = names.iter().map(|&name| Side { name, turns: Vec::new() }).collect();
         for round in 0..self.rounds {
             for index in (0..names.len()).cycle().skip(round).take(names.len()) {
-                until_quiet()?;
+                if !self.smoke {
+                    until_quiet()?;
+                }
                 let figures = run(self.warmup + self.duration, turn(index, round));
                 sides[index].turns.push(figures.map_err(|error| format!("{}: {error}", names[index]))?);
             }

@@ -1,15 +1,12 @@
-//! A watch of either system on a connection of its own. It finds the events, and decodes none of them.
+//! A watch of either system on a connection of its own.
 
 use memchr::memchr_iter;
+use quoring_etcd::{WatchCreateRequest, WatchOrder, WatchRequest, WatchResponse};
 
 use super::{
     cluster::{Endpoint, Protocol},
     grpc::{Grpc, Responses},
     http1::Http,
-    protobuf::{
-        Message, WATCH_CREATE, WATCH_KEY, WATCH_RANGE_END, WATCH_RESPONSE_CANCELED, WATCH_RESPONSE_CREATED,
-        WATCH_RESPONSE_EVENTS, take_field,
-    },
 };
 use crate::Error;
 
@@ -34,14 +31,13 @@ impl Watcher {
     ) -> Result<Self, Error> {
         let mut watcher = match endpoint.protocol {
             Protocol::Etcd => {
-                let keys = match row {
-                    Some(row) => Message::default().bytes(WATCH_KEY, format!("{table}/{row}").as_bytes()),
+                let (key, range_end) = match row {
+                    Some(row) => (format!("{table}/{row}").into(), "".into()),
                     // The digit 0 is the character after the slash.
-                    None => Message::default()
-                        .bytes(WATCH_KEY, format!("{table}/").as_bytes())
-                        .bytes(WATCH_RANGE_END, format!("{table}0").as_bytes()),
+                    None => (format!("{table}/").into(), format!("{table}0").into()),
                 };
-                let request = Message::default().bytes(WATCH_CREATE, &keys.0);
+                let create = WatchCreateRequest { key, range_end, ..Default::default() };
+                let request = WatchRequest { order: Some(WatchOrder::Create(create)) };
                 let etcd = Grpc::connect(endpoint).await?;
                 Self::Etcd(etcd.begin("/etcdserverpb.Watch/Watch", request, false).await?)
             }
@@ -61,20 +57,12 @@ impl Watcher {
         let mut is_confirmed = false;
         match self {
             Self::Etcd(responses) => {
-                if !responses.receive().await? {
-                    return Err("the stream has ended".into());
+                let response: WatchResponse = responses.next().await?;
+                if response.canceled {
+                    return Err("etcd has cancelled the watch".into());
                 }
-                while let Some(message) = responses.take() {
-                    let mut rest = &message[..];
-                    while let Some((tag, content)) = take_field(&mut rest) {
-                        match tag {
-                            WATCH_RESPONSE_EVENTS => each(content),
-                            WATCH_RESPONSE_CREATED => is_confirmed = true,
-                            WATCH_RESPONSE_CANCELED => return Err("etcd has cancelled the watch".into()),
-                            _ => {}
-                        }
-                    }
-                }
+                is_confirmed = response.created;
+                response.events.iter().flat_map(|event| &event.kv).for_each(|put| each(&put.value));
             }
             Self::Quoring(node, text) => {
                 node.take_chunks(text).await?;
