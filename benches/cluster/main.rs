@@ -184,8 +184,8 @@ struct Options {
     #[arg(conflicts_with_all = ["systems", "only", "timing", "turns", "outages", "handshakes", "growth"])]
     #[arg(conflicts_with = "beside_etcd")]
     soak: Option<Duration>,
-    /// Only try --applications, --apart, --watches, --consul, --kubernetes or --scaling: one short round, with
-    /// few keys
+    /// Only try --applications, --apart, --watches, --consul, --kubernetes or --scaling: one short round,
+    /// with few keys
     #[arg(long, requires = "beside_etcd")]
     smoke: bool,
     /// The many keys of --growth; those of --applications and --soak, where the default is 1000000
