@@ -25,7 +25,11 @@ use super::{
     run::{ANSWER_MS, BOOTSTRAP_MS, HEAL_MS, RIGHT_OFF_MS},
     scenario::{FOR_GOOD_MS, finish, violation, write},
     transactions::{self, Load, Transactions, leftovers::shards_are_at_rest},
-    watches::{self, Watches, bookmark::Bookmark},
+    watches::{
+        self, Watches,
+        bookmark::Bookmark,
+        etcd::{Keyspaces, RAISED},
+    },
     world::{Failure, World},
 };
 
@@ -40,12 +44,14 @@ const AFTER_MS: u64 = 4_000;
 pub(crate) struct Recoveries {
     /// Number of groups that were forced.
     pub(crate) groups: usize,
+    /// Whether a keyspace has lost its history.
+    pub(crate) has_raised_keyspaces: bool,
     given_up: BTreeSet<NodeId>,
     has_accepted_loss: bool,
     has_forced_shards: bool,
 }
 
-pub(crate) fn play(world: &mut World, seed: u64) -> Result<Recoveries, Failure> {
+pub(crate) fn play(world: &mut World, seed: u64, has_keyspaces: bool) -> Result<Recoveries, Failure> {
     let mut rng = rng(seed, "losses", 0);
     world.until("the cluster is founded", BOOTSTRAP_MS, |_| Ok(()), World::is_healthy)?;
     let numbers: Vec<NodeId> = (0..world.nodes.len()).map(|place| number(world, place)).collect();
@@ -57,11 +63,13 @@ pub(crate) fn play(world: &mut World, seed: u64) -> Result<Recoveries, Failure> 
     let (mut faults, mut owners) = (Faults::new(seed, kinds), RowWriters::new(seed, 3, RIGHT_OFF_MS));
     // A recovery may keep a part of these transactions, but must leave none of their rows locked.
     let mut interrupted = Transactions::new(seed, "interrupted", Load { beat_ms: 200, ..Load::LIGHT });
+    let mut keyspaces = has_keyspaces.then(|| Keyspaces::new(seed));
     for _ in 0..rng.random_range(1_000..8_000) {
         world.tick()?;
         faults.step(world)?;
         owners.step(world)?;
         interrupted.step(world)?;
+        keyspaces.iter_mut().try_for_each(|keyspaces| keyspaces.step(world, false))?;
     }
     faults.end(world)?;
     let (dead, asked) = lose_nodes(world, &mut rng)?;
@@ -89,16 +97,21 @@ pub(crate) fn play(world: &mut World, seed: u64) -> Result<Recoveries, Failure> 
     if (done.has_forced_shards && !is_lost) || (done.groups == 0 && is_lost) {
         return Err(violation(format!("a watcher is reset: {is_lost}, after {done:?}")));
     }
+    if let Some(keyspaces) = keyspaces {
+        done.has_raised_keyspaces = keyspaces.finish(world, done.groups > 0)?.contains_key(RAISED);
+    }
 
     let mut clients = Clients::new(seed, 4, 8, Reads::Linearizable);
     let mut transactions = Transactions::new(seed, transactions::TABLE, Load::LIGHT);
     let mut watches = Watches::new(seed, watches::Load::LIGHT);
+    let mut keyspaces = has_keyspaces.then(|| Keyspaces::new(seed));
     for _ in 0..AFTER_MS {
         world.tick()?;
         faults.step(world)?;
         clients.step(world)?;
         transactions.step(world)?;
         watches.step(world, false)?;
+        keyspaces.iter_mut().try_for_each(|keyspaces| keyspaces.step(world, false))?;
     }
     faults.end(world)?;
     world.until(
@@ -110,6 +123,7 @@ pub(crate) fn play(world: &mut World, seed: u64) -> Result<Recoveries, Failure> 
     finish(world, &mut clients)?;
     transactions.finish(world)?;
     watches.finish(world)?;
+    keyspaces.map(|keyspaces| keyspaces.finish(world, false)).transpose()?;
     world.until("the shards come to rest", ANSWER_MS, |_| Ok(()), shards_are_at_rest)?;
     world.until("the replicas agree", ANSWER_MS, |_| Ok(()), World::replicas_agree)?;
     for row in 0..ROWS {

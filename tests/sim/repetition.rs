@@ -51,3 +51,18 @@ fn a_seed_repeats_its_run_with_transactions_watches_and_merges() {
         ..Plan::default()
     });
 }
+
+#[test]
+#[cfg_attr(not(tokio_unstable), ignore = "needs a seeded tokio: source .ci/env")]
+fn a_seed_repeats_its_run_with_keyspaces() {
+    repeats(&Plan {
+        spec: Spec { coordinators: 1, workers: 3, shards: 1, ..Spec::default() },
+        faults_ms: 2_000,
+        clients: 1,
+        owners: 0,
+        transactions: Load::NONE,
+        watches: watches::Load::NONE,
+        has_keyspaces: true,
+        ..Plan::default()
+    });
+}

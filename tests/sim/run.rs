@@ -16,7 +16,10 @@ use super::{
     row_writers::RowWriters,
     transactions::{self, Load, Transactions, leftovers::shards_are_at_rest},
     verifier::Verifier,
-    watches::{self, Watches},
+    watches::{
+        self, Watches,
+        etcd::{Cases, Keyspaces},
+    },
     world::{Failure, Spec, Tally, World},
 };
 
@@ -71,6 +74,8 @@ pub(crate) struct Plan {
     pub(crate) off_ms: u64,
     pub(crate) transactions: Load,
     pub(crate) watches: watches::Load,
+    /// Whether etcd keyspaces have clients.
+    pub(crate) has_keyspaces: bool,
 }
 
 impl Default for Plan {
@@ -92,6 +97,7 @@ impl Default for Plan {
             off_ms: RIGHT_OFF_MS,
             transactions: Load::LIGHT,
             watches: watches::Load::LIGHT,
+            has_keyspaces: false,
         }
     }
 }
@@ -112,6 +118,7 @@ pub(crate) struct Report {
     pub(crate) transactions: String,
     /// The same for watches and locks.
     pub(crate) watches: String,
+    pub(crate) keyspaces: Option<Cases>,
 }
 
 impl fmt::Display for Report {
@@ -127,12 +134,14 @@ impl fmt::Display for Report {
             tally,
             transactions,
             watches,
+            keyspaces,
         } = self;
         write!(
             f,
             "{simulated_ms} ms, {answers} answers, {entries} entries, {leaderships} leaderships, {shards} shards, "
         )?;
-        write!(f, "epoch {epoch}, {merged} of {frozen} merges, {tally:?}, {transactions}, {watches}")
+        write!(f, "epoch {epoch}, {merged} of {frozen} merges, {tally:?}, {transactions}, {watches}")?;
+        keyspaces.iter().try_for_each(|cases| write!(f, ", {cases:?}"))
     }
 }
 
@@ -171,6 +180,7 @@ pub(crate) fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, 
     let mut owners = RowWriters::new(seed, plan.owners, plan.off_ms);
     let mut transactions = Transactions::new(seed, transactions::TABLE, plan.transactions);
     let mut watches = Watches::new(seed, plan.watches);
+    let mut keyspaces = plan.has_keyspaces.then(|| Keyspaces::new(seed));
     let mut faults = Faults::new(seed, plan.faults.clone());
     let mut verifier = plan.verifies.then(Verifier::default);
     let mut merger = plan.merges.then(|| Merger::new(seed, plan.thaws_early));
@@ -185,6 +195,7 @@ pub(crate) fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, 
         owners.step(world)?;
         transactions.step(world)?;
         watches.step(world, false)?;
+        keyspaces.iter_mut().try_for_each(|keyspaces| keyspaces.step(world, false))?;
     }
 
     faults.end(world)?;
@@ -198,6 +209,7 @@ pub(crate) fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, 
         clients.step(world)?;
         transactions.step(world)?;
         watches.step(world, is_quiet)?;
+        keyspaces.iter_mut().try_for_each(|keyspaces| keyspaces.step(world, is_quiet))?;
         owners.step(world)
     };
     let is_whole = |world: &World| match &damage {
@@ -235,6 +247,7 @@ pub(crate) fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, 
     }
     let transactions = transactions.finish(world)?;
     let watches = watches.finish(world)?;
+    let keyspaces = keyspaces.map(|keyspaces| keyspaces.finish(world, false)).transpose()?;
     if plan.merges {
         world.until("merges leave nothing behind", ANSWER_MS, |_| Ok(()), nothing_is_left)?;
     }
@@ -254,5 +267,6 @@ pub(crate) fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, 
         tally: world.tally(),
         transactions,
         watches,
+        keyspaces,
     })
 }

@@ -9,11 +9,12 @@ pub(crate) use super::seeds::seeds;
 use super::{
     damage,
     fault_kinds::{self, Fault},
-    full_disks, lost_majorities,
+    full_disks,
+    lost_majorities::{self, Recoveries},
     run::{Plan, Report, WRONG_OFF_MS, replicas, run},
-    seeds::{PlanName, are_representative, for_plan},
+    seeds::{PlanName, are_fixed, are_representative, for_plan},
     transactions::Load,
-    watches,
+    watches::{self, etcd::USUAL_CASES},
     world::{Spec, Tally, World},
 };
 
@@ -209,6 +210,57 @@ fn watches_and_locks_under_faults() {
     assert!(!are_representative() || reports.iter().any(|report| report.merges.1 > 0), "{reports:?}");
 }
 
+/// Two etcd keyspaces. Any four seeds in a row together draw from all kinds of faults.
+#[test]
+fn keyspaces_under_faults() {
+    let plan = |seed: u64| {
+        let spec = Spec { shards: 2, spares: 0, ..Spec::default() };
+        let plan = Plan {
+            spec: spec.clone(),
+            faults_ms: 10_000,
+            clients: 1,
+            owners: 0,
+            transactions: Load::NONE,
+            has_keyspaces: true,
+            ..Plan::default()
+        };
+        match seed % 4 {
+            0 => {
+                let faults = [&fault_kinds::GENTLE[..], &[Fault::Reset, Fault::QuickRestart]].concat();
+                Plan {
+                    spec: Spec { coordinators: 1, workers: 3, shards: 3, ..spec },
+                    faults,
+                    faults_ms: 8_000,
+                    merges: true,
+                    ..plan
+                }
+            }
+            1 => Plan { spec: Spec { workers: 5, ..spec }, faults: fault_kinds::with_members(), ..plan },
+            2 => {
+                let mut faults = fault_kinds::with_skew_and_corruption();
+                faults.extend([Fault::MuteToLeader, Fault::SlowFollower, Fault::SmallDisk, Fault::FullDisk]);
+                Plan { spec: Spec { spares: 1, ..spec }, faults, clones: 1, ..plan }
+            }
+            _ => Plan {
+                spec: Spec { both_roles: true, workers: 1, ..spec },
+                faults: fault_kinds::with_changes(),
+                damage: damage::HARMS.to_vec(),
+                ..plan
+            },
+        }
+    };
+    let reports = reports(PlanName::Keyspaces, "keyspaces_under_faults", plan);
+    let has_met = |case: &str| reports.iter().flat_map(|it| &it.keyspaces).any(|met| met.contains_key(case));
+    for case in USUAL_CASES {
+        assert!(!are_fixed() || has_met(case), "the clients have met no {case}");
+    }
+    if are_representative() {
+        assert!(has_met("unacknowledged writes") && reports.iter().any(|report| report.merges.1 > 0));
+        assert!(reports.iter().any(|report| report.tally.splits > 0));
+        assert!(reports.iter().any(|report| report.tally.snapshots > 0));
+    }
+}
+
 /// Bad blocks on several replicas, states and logs that do not open, full disks and changes of replication.
 #[test]
 fn damage_and_repair() {
@@ -275,23 +327,34 @@ fn clones_of_running_nodes() {
     all(PlanName::Clones, "clones_of_running_nodes", plan);
 }
 
-#[test]
-fn forced_recoveries() {
-    let mut forced = 0;
-    for seed in for_plan(PlanName::Recoveries) {
-        let mut world =
-            World::new(seed, Spec { spares: 0, partitioner: partitioner(seed), ..Spec::random(seed) })
-                .unwrap();
-        let done = lost_majorities::play(&mut world, seed).unwrap_or_else(|failure| {
+fn recoveries(plan: PlanName, test: &str) -> Vec<Recoveries> {
+    let play = |seed| {
+        let spec = Spec { spares: 0, partitioner: partitioner(seed), ..Spec::random(seed) };
+        let mut world = World::new(seed, spec).unwrap();
+        let done = lost_majorities::play(&mut world, seed, plan == PlanName::RecoveredKeyspaces);
+        let done = done.unwrap_or_else(|failure| {
             panic!(
-                "plan Recoveries, seed {seed}: {failure}\nthe last events:\n{}{}\
-                 again: SIM_SEED={seed} cargo test --test sim forced_recoveries -- --nocapture",
+                "plan {plan:?}, seed {seed}: {failure}\nthe last events:\n{}{}\
+                 again: SIM_SEED={seed} cargo test --test sim {test} -- --nocapture",
                 world.events(),
                 replicas(&world)
             )
         });
-        println!("Recoveries, seed {seed}: {} ms, {done:?}", world.now);
-        forced += done.groups;
-    }
-    assert!(!are_representative() || forced > 0);
+        println!("{plan:?}, seed {seed}: {} ms, {done:?}", world.now);
+        done
+    };
+    for_plan(plan).into_iter().map(play).collect()
+}
+
+#[test]
+fn forced_recoveries() {
+    let done = recoveries(PlanName::Recoveries, "forced_recoveries");
+    assert!(!are_representative() || done.iter().any(|done| done.groups > 0));
+}
+
+/// A keyspace either keeps its whole history, or goes on above every revision that a client has seen.
+#[test]
+fn keyspaces_through_recoveries() {
+    let done = recoveries(PlanName::RecoveredKeyspaces, "keyspaces_through_recoveries");
+    assert!(!are_representative() || done.iter().any(|done| done.has_raised_keyspaces));
 }

@@ -27,6 +27,8 @@ pub(crate) enum PlanName {
     Scarcity,
     FullDisks,
     Room,
+    Keyspaces,
+    RecoveredKeyspaces,
 }
 
 /// Seeds that once failed: the plan, the seed, and the bug. Add the seed here when you fix what it found.
@@ -120,8 +122,15 @@ pub(crate) fn for_plan(plan: PlanName) -> Vec<u64> {
     let failed = ONCE_FAILED.iter().filter(|(of, ..)| *of == plan).map(|(_, seed, _)| *seed);
     // A seed also selects the partitioner and the mix of faults, so the plans do not all take the same one.
     let own = FIXED - plan as u64 % FIXED;
-    let fixed = (1..=FIXED).filter(|seed| *seed == own || are_all_wanted());
+    // These runs are long, and `Recoveries` has the same faults.
+    let all = if plan == PlanName::RecoveredKeyspaces { 2..=3 } else { 1..=FIXED };
+    let fixed = (1..=FIXED).filter(|seed| *seed == own || (are_all_wanted() && all.contains(seed)));
     asked().unwrap_or_else(|| failed.chain(fixed).collect())
+}
+
+/// Returns whether the tests run their own seeds, which are known to meet certain cases.
+pub(crate) fn are_fixed() -> bool {
+    asked().is_none()
 }
 
 /// Returns whether enough seeds run that an event missing in all of them is a fault of the simulation.

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, ops::ControlFlow};
 use quoring::cluster::replica::ShardReplica;
 use quoring_api::ids::KeyRange;
 use quoring_core::shard::{
-    cell, intent, keys,
+    cell, etcd, intent, keys,
     ranges::range_intents,
     view::{Fatal, View},
 };
@@ -38,7 +38,9 @@ fn is_at_rest(replica: &ShardReplica, key_range: KeyRange) -> Result<(), Fatal> 
     }
     let mut wanted = BTreeMap::new();
     for (key, value) in pairs(&view, &[], keys::DATA_END)? {
-        if keys::read_cell(&key).is_ok_and(|name| key_range.contains(name.position)) {
+        let Ok(name) = keys::read_cell(&key) else { continue };
+        // The index has only the head of a keyspace.
+        if key_range.contains(name.position) && (etcd::keyspace_of(&key).is_none() || name.column == "M") {
             let header_bytes = value.len() - cell::read(&value)?.1.len();
             wanted.insert(keys::name_of_cell(shard.group, &key)?, value[..header_bytes].to_vec());
         }

@@ -12,7 +12,7 @@ use quoring_api::{
     lease::LEASE_TABLE,
 };
 use quoring_core::shard::{
-    consul,
+    consul, etcd,
     leases::layout::{self, LIFE},
 };
 use rand::{RngExt as _, rngs::StdRng};
@@ -65,7 +65,7 @@ pub(super) async fn rows(caller: &Caller, table: &str) -> Result<Vec<ScannedRow>
 /// of a lease that has expired are left to the leader of its shard.
 pub(super) async fn end_all(caller: &Caller) -> Result<(), Error> {
     let mut left = rows(caller, LEASE_TABLE).await?;
-    left.retain(|row| row.row != consul::row("dc1"));
+    left.retain(|row| row.row != consul::row("dc1") && !row.row.starts_with(&etcd::row("")));
     let alive = left.iter().filter(|row| row.columns.iter().any(|(column, _)| column == LIFE));
     let ids = alive.filter_map(|row| row.row.strip_prefix(layout::LEASE_ROWS));
     for id in ids {

@@ -5,6 +5,7 @@
 
 pub(crate) mod bookmark;
 mod consul;
+pub(crate) mod etcd;
 mod holders;
 mod leases;
 mod script;
