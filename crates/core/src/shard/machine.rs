@@ -78,12 +78,14 @@ pub struct CommandRun {
     /// The counters, if they are newer than those in the state.
     meta: Option<Meta>,
     recorder: Recorder,
+    /// The work that the entry has done for keyspaces.
+    etcd_work: u64,
 }
 
 impl CommandRun {
     /// Creates a run without commands.
     pub fn of(shard: AnyShard) -> Self {
-        Self { shard, meta: None, recorder: Recorder::new(shard.group) }
+        Self { shard, meta: None, recorder: Recorder::new(shard.group), etcd_work: 0 }
     }
 
     pub(crate) fn shard(&self) -> AnyShard {
@@ -218,7 +220,7 @@ impl CommandRun {
     ) -> Result<Option<Result<etcd::Answer, etcd::Refusal>>, Fatal> {
         let mut meta = self.meta.map_or_else(|| Meta::read(state, self.shard), Ok)?;
         meta.advance(stamp);
-        let answer = etcd::apply(state, self.shard, &mut meta, write)?;
+        let answer = etcd::apply(state, self.shard, &mut meta, write, &mut self.etcd_work)?;
         self.meta = Some(meta);
         Ok(answer)
     }

@@ -75,8 +75,7 @@ impl Keyspace {
         let (request, began) = (self.encode(change, room_bytes), Instant::now());
         loop {
             match self.propose(&request, deadline).await {
-                // An attempt that the deadline cuts off would have an unknown outcome.
-                Err(Failure::Refused(Refusal::Sweeping)) if began.elapsed() < (deadline - began) / 2 => {
+                Err(Failure::Refused(Refusal::Sweeping)) if has_time(began, deadline) => {
                     Box::pin(self.sweep(deadline)).await.map_err(|_| Refusal::Sweeping)?;
                 }
                 answer => return answer,
@@ -104,12 +103,17 @@ impl Keyspace {
     }
 
     async fn propose(&self, request: &ShardRequest, deadline: Instant) -> Result<Answer, Failure> {
-        let row = etcd::row(&self.name);
-        if let ShardReply::Command(reply, _) =
+        let (row, began) = (etcd::row(&self.name), Instant::now());
+        while let ShardReply::Command(reply, _) =
             self.router.attempt(ShardRef::Row(&row), request, deadline).await?
             && let (AnyReply::Added(AddedReply::Etcd(answer)), _) = decode_any_reply(&reply)?
         {
-            return Ok(answer?);
+            if !matches!(answer, Err(Refusal::EntryFull)) {
+                return Ok(answer?);
+            }
+            if !has_time(began, deadline) {
+                return Err(Error::Busy("the shard has too many large writes".into()).into());
+            }
         }
         Err(Error::Unknown(UNEXPECTED_REPLY.into()).into())
     }
@@ -156,4 +160,10 @@ impl Router {
 
 pub(super) fn unexpected() -> Error {
     Error::Unavailable(UNEXPECTED_REPLY.into())
+}
+
+/// Returns whether a refused write may be tried again. An attempt that the deadline cuts off would have an
+/// unknown outcome.
+fn has_time(began: Instant, deadline: Instant) -> bool {
+    began.elapsed() < (deadline - began) / 2
 }

@@ -182,6 +182,8 @@ pub enum Refusal {
     Sweeping,
     /// The keys and records of the answer need more room than the request has offered.
     NeedsRoom,
+    /// Its log entry has done much work already, so the request has to be proposed again.
+    EntryFull,
 }
 
 /// A limit of keyspaces. Its text names the number.

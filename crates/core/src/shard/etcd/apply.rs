@@ -21,6 +21,12 @@ use crate::{
 
 /// The work that a read may do beyond that of a write, for each key of its keyspace. One range always fits.
 const READ_WORK_PER_KEY: u64 = 10;
+/// The work after which a log entry takes only light writes. The proposer fills an entry by the size of its
+/// commands, and a replica applies it as one batch. For example, a thousand short requests that each copy
+/// 20 MiB of values would otherwise exhaust the memory of every replica, and again at every restart.
+const FULL_ENTRY_WORK: u64 = MAX_ETCD_WRITE_WORK / 8;
+/// The most work of a light write.
+const LIGHT_WRITE_WORK: u64 = 256;
 
 type Reply = Result<Answer, Refusal>;
 
@@ -41,17 +47,25 @@ fn begin<'a>(
     Ok(Some(Draft::new(view, row, meta, head, room_bytes.min(MAX_READ_BYTES))))
 }
 
-/// Applies a write; `None` if the shard does not serve its keyspace.
+/// Applies a write; `None` if the shard does not serve its keyspace. `entry_work` is the work that the log
+/// entry has done so far, also for writes that were refused.
 pub(in crate::shard) fn apply(
     state: &mut dyn State,
     shard: AnyShard,
     meta: &mut Meta,
     write: &Write,
+    entry_work: &mut u64,
 ) -> Result<Option<Reply>, Fatal> {
     let row = Row::new(shard, &write.keyspace);
-    let Some(draft) = begin(&*state, &row, meta, write.room_bytes)? else { return Ok(None) };
-    let (answer, Writes(writes)) = match Stop::separate(draft.write(shard, meta, write))? {
-        Ok(done) => done,
+    let Some(mut draft) = begin(&*state, &row, meta, write.room_bytes)? else { return Ok(None) };
+    let is_full = *entry_work >= FULL_ENTRY_WORK;
+    let work = if is_full { LIGHT_WRITE_WORK } else { MAX_ETCD_WRITE_WORK };
+    draft.work_left.set(work);
+    let reply = Stop::separate(draft.write(shard, meta, write))?;
+    *entry_work += work - draft.work_left.get();
+    let (answer, Writes(writes)) = match reply {
+        Ok(answer) => (answer, draft.cells.into_writes()),
+        Err(Refusal::Exceeds(Limit::Work)) if is_full => return Ok(Some(Err(Refusal::EntryFull))),
         Err(refusal) => return Ok(Some(Err(refusal))),
     };
     meta.version += Version::from(!writes.is_empty());
@@ -97,7 +111,7 @@ impl Draft<'_> {
         }
     }
 
-    fn write(mut self, shard: AnyShard, meta: &Meta, write: &Write) -> Result<(Answer, Writes), Stop> {
+    fn write(&mut self, shard: AnyShard, meta: &Meta, write: &Write) -> Result<Answer, Stop> {
         // The cells of a keyspace are recognized by their row, so this check does not rely on the gateway.
         require(layout::is_name(&write.keyspace), Refusal::Removed)?;
         let before = self.head.clone();
@@ -113,7 +127,7 @@ impl Draft<'_> {
             }
             self.put_bytes(self.row.cell(Kind::Head), &layout::encode(&self.head), None);
         }
-        Ok((answer, self.cells.into_writes()))
+        Ok(answer)
     }
 
     fn carry_out(&mut self, Write { keyspace, change, .. }: &Write) -> Result<Answer, Stop> {

@@ -95,7 +95,7 @@ impl Draft<'_> {
 
     /// Removes a lease, and deletes its keys in their order.
     pub(super) fn revoke(&mut self, id: LeaseId) -> Result<(), Stop> {
-        require(self.lease_record(id)?.is_some(), Refusal::LeaseNotFound)?;
+        self.spend_work(self.lease_record(id)?.ok_or(Refusal::LeaseNotFound)?.work)?;
         self.remove(self.row.cell(Kind::Lease).lease(id));
         self.remove(self.row.cell(Kind::Timer).lease(id));
         self.head.leases = self.head.leases.saturating_sub(1);

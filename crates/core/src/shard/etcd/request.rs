@@ -151,12 +151,12 @@ impl Txn {
         self.any(|op| matches!(op, Op::Put(_) | Op::Delete { .. }))
     }
 
-    /// Returns whether it names a range of keys, so that its size does not bound its work.
+    /// Returns whether it names a range of keys or copies a value, so that its size does not bound its work.
     pub fn is_wide(&self) -> bool {
         self.compare.iter().any(|(span, ..)| !span.end.is_empty())
             || self.success.iter().chain(&self.failure).any(|op| match op {
                 Op::Range(Range { span, .. }) | Op::Delete { span, .. } => !span.end.is_empty(),
-                Op::Put(_) => false,
+                Op::Put(put) => put.keeps_value,
                 Op::Txn(inner) => inner.is_wide(),
             })
     }

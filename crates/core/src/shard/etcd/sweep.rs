@@ -14,6 +14,8 @@ use super::{
 
 /// The changes or cells that one entry of a sweep removes.
 const SWEEP_STEP_CHANGES: usize = 1_024;
+/// The work that such an entry counts for.
+const SWEEP_STEP_WORK: u64 = 8 * SWEEP_STEP_CHANGES as u64;
 /// The bytes after which an entry that empties a keyspace ends.
 const SWEEP_STEP_BYTES: usize = 4 << 20;
 /// The time from a compaction to its sweep, in milliseconds. Watches and responses that are only a moment
@@ -30,6 +32,7 @@ impl Draft<'_> {
     }
 
     pub(super) fn sweep(&mut self) -> Result<(), Stop> {
+        self.spend_work(SWEEP_STEP_WORK)?;
         match self.head.emptied_to.take() {
             Some(column) => self.remove_cells(&column),
             None if self.head.sweep_at.is_some() => self.remove_history(),

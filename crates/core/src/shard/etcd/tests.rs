@@ -1,4 +1,5 @@
-//! The fixed bytes of a keyspace's requests, answers and cells. Postcard doubles a signed number.
+//! The fixed bytes of a keyspace's requests, answers and cells, and the bound on a log entry. Postcard
+//! doubles a signed number.
 
 use std::collections::BTreeMap;
 
@@ -146,7 +147,7 @@ fn refusals_have_fixed_bytes() {
     check_message(&[Compacted(1), FutureRevision, KeyNotProvided, KeyNotFound], "00 02 | 01 02 03");
     check_message(&[ValueProvided, LeaseProvided, DuplicateKey, LeaseNotFound], "04 05 06 07");
     check_message(&[LeaseExists, Full, Exceeds(KeyBytes)], "08 09 | 0a 00");
-    check_message(&[Removed, Restoring, Sweeping, NeedsRoom], "0b 0c 0d 0e");
+    check_message(&[Removed, Restoring, Sweeping, NeedsRoom, EntryFull], "0b 0c 0d 0e 0f");
     check_message(&[Operations, Work, LeaseTtl, LeaseKeys], "01 02 03 04");
     check_message(&[Leases, Keyspaces, Limit::Revision], "05 06 07");
 }
@@ -164,7 +165,7 @@ fn cells_have_fixed_bytes() {
         Change::Txn(Txn::of(Op::Put(Put { key, value: value.into(), lease, ..Put::default() })))
     };
     for change in [Change::Grant { id: 10, ttl: 3 }, put("v", 0), put("", 10)] {
-        apply(&mut state, shard, &mut meta, &Write::new("k", 0, change)).unwrap().unwrap().unwrap();
+        apply(&mut state, shard, &mut meta, &Write::new("k", 0, change), &mut 0).unwrap().unwrap().unwrap();
     }
     let (old, new) = ("04 00 04 02 00 01", "06 00 04 04 14 00");
     let expected = [
@@ -184,4 +185,20 @@ fn cells_have_fixed_bytes() {
     for ((key, encoded), text) in cells.into_iter().zip(expected) {
         check(&[&key[start.len()..], cell::read(&encoded.unwrap()).unwrap().1].concat(), text);
     }
+}
+
+#[test]
+fn an_entry_that_has_copied_much_takes_only_light_writes() {
+    let (shard, empty) = (AnyShard::new(GroupId(1), AnyPartitioner::Xxh3), BTreeMap::new());
+    let (mut state, mut meta) = (Overlay::new(&empty), Meta::read(&empty, shard).unwrap());
+    let mut put = |put: Put, entry_work: &mut u64| {
+        let write = Write::new("k", 0, Change::Txn(Txn::of(Op::Put(put))));
+        apply(&mut state, shard, &mut meta, &write, entry_work).unwrap().unwrap().err()
+    };
+    let large = Put { key: "a".into(), value: vec![0; 1 << 20].into(), ..Put::default() };
+    let (copy, mut work) = (Put { key: "a".into(), keeps_value: true, ..Put::default() }, 0);
+    assert_eq!(put(large.clone(), &mut work), None);
+    let refusals = [(); 5].map(|()| put(copy.clone(), &mut work));
+    assert_eq!(refusals, [None, None, None, None, Some(Refusal::EntryFull)]);
+    assert_eq!((put(large, &mut work), put(copy, &mut 0)), (None, None));
 }
