@@ -8,7 +8,7 @@ use std::{
 
 use clap::Args;
 use quoring_client::Server;
-use quoring_core::auth::ROOT;
+use quoring_core::auth::{ROOT, Token};
 use serde_json::Value;
 
 use super::{
@@ -55,6 +55,11 @@ impl Create {
         }
         let client = connection.client()?;
         accepted(client.put_keyspace(name, settings).dry_run().await?)?;
+        if !Token::is_name(name) {
+            return Err(Failure::Usage(format!(
+                "no token can have the name '{name}'; leave out ':' and '@'"
+            )));
+        }
         let has_auth = match client.token(None).await {
             Err(error) if !error.is_not_found() => return Err(error.into()),
             own => own.is_ok(),
@@ -99,11 +104,14 @@ impl Create {
                 words::counted(keyspace.keys, "key")
             );
         }
+        let lacking =
+            |why| Failure::Failed(format!("the token may be missing, so repeat the command: {why}"));
         if needs_token {
             // Nobody learns the secret, because the certificate stands for it.
-            let lacking =
-                |why| Failure::Failed(format!("the token may be missing, so repeat the command: {why}"));
             token::create(&client, name).run().await.map_err(lacking)?;
+        }
+        if has_auth && let Some(end) = token::confine(&client, name).await.map_err(lacking)? {
+            tracing::warn!("the token {name} is valid only until {end}, and so are these flags");
         }
         let urls: Vec<_> = nodes.iter().take(wanted).map(Server::to_string).collect();
         print_line(&format!("--etcd-servers={}", urls.join(",")))?;

@@ -105,7 +105,7 @@ async fn a_local_cluster_gains_and_loses_tenants() {
     for (line, code, words) in [
         ("create ops", 1, "other permissions"),
         ("create root", 2, "reserved"),
-        ("create a@b", 1, "a token's name"),
+        ("create a@b", 2, "no token can"),
         ("create node", 1, "not valid for the client"),
         ("create node --renew", 1, "belongs to a node"),
         ("create red --dir=none", 1, "check --dir"),
@@ -124,6 +124,7 @@ async fn a_local_cluster_gains_and_loses_tenants() {
     for call in [node.get("/cluster/keyspaces"), set_quota(node, "blue", "1GiB"), node.delete(path("blue"))] {
         decided(call.bearer(tenant.trim())).await.problem(403);
     }
+    decided(node.put("/data/etcd%2Fblue/r/c", "beside the quota").bearer(tenant.trim())).await.problem(507);
     with(&operator, "keyspace remove blue --yes").await.exits(1).names("etcd/blue");
     with(&operator, "keyspace update blue --quota=16MiB").await.exits(0);
     run("keyspace remove blue").await.exits(2).names("--yes");
