@@ -218,18 +218,20 @@ pub(super) struct Part {
 
 impl Part {
     pub(super) fn take(&self, bytes: usize) -> Result<Memory, Status> {
-        Ok(Memory { own: self.own.take(bytes)?, node: self.node.reserve(bytes)? })
+        Ok(Memory { own: self.own.take(bytes)?, node: self.node.reserve(bytes)?, bytes })
     }
 
     /// Waits for memory, while slow readers are cut off. The caller holds none of this part.
     pub(super) async fn wait(&self, bytes: usize, deadline: Instant) -> Result<Memory, Status> {
         let _waiter = self.waiters.clone();
         let own = self.own.wait(bytes, deadline).await?;
-        if let Ok(node) = self.node.reserve(bytes) {
-            return Ok(Memory { own, node });
+        // A huge answer takes half of the node's budget. That keeps out a second one, but no usual answer.
+        let counted = bytes.min(self.own.most * KEYSPACE_MEMORY_DIVISOR / 2);
+        if let Ok(node) = self.node.reserve(counted) {
+            return Ok(Memory { own, node, bytes });
         }
         let _eviction = self.wait_limits.evict_slow_readers();
-        Ok(Memory { own, node: Box::pin(self.node.reserve_until(bytes, deadline)).await? })
+        Ok(Memory { own, node: Box::pin(self.node.reserve_until(counted, deadline)).await?, bytes })
     }
 
     pub(super) fn evicts_slow_readers(&self) -> bool {
@@ -241,14 +243,16 @@ impl Part {
 pub(super) struct Memory {
     own: OwnedSemaphorePermit,
     node: Reservation,
+    bytes: usize,
 }
 
 impl Memory {
     pub(super) fn bytes(&self) -> usize {
-        self.node.bytes()
+        self.bytes
     }
 
     pub(super) fn shrink_to(&mut self, bytes: usize) {
+        self.bytes = self.bytes.min(bytes);
         self.node.shrink_to(bytes);
         drop(self.own.split(self.own.num_permits().saturating_sub(bytes)));
     }
