@@ -99,7 +99,9 @@ async fn a_client_that_stops_reading_holds_up_nobody_and_gets_no_gap() {
         (last, (2..=last).collect(), (30..=last).collect())
     );
 
-    etcd.compact(last).await.unwrap();
+    // A running watch may read compacted history until the sweep, for which a physical compaction waits.
+    let compaction = quoring_etcd::CompactionRequest { revision: last, physical: true };
+    let () = etcd.call("KV/Compact", &compaction).await.unwrap();
     let mut next = 2;
     let end = loop {
         // The compaction may cut a message off, and a client then resumes.

@@ -247,6 +247,14 @@ async fn state_with_read_errors_is_rebuilt() {
         cluster.any().put(format!("/kv/read-{number}"), "x".repeat(4000)).await.is(200);
     }
     let (victim, disk) = (cluster.worker(0), &disks[0]);
+    // Without the rows, the largest file is the store's first one, whose name the rebuilt store uses again.
+    cluster.until_healthy().await;
+    let last = victim.http().get("/kv/read-49?consistency=stale");
+    eventually("the victim has the rows", HEAL, async || match last.attempt().await {
+        Ok(response) if response.status == 200 => Ok(()),
+        response => Err(format!("{response:?}")),
+    })
+    .await;
     assert!(victim.stop(SOON).await.success());
     let tables = std::fs::read_dir(victim.dir.join("data")).unwrap().map(|entry| entry.unwrap().path());
     let table = tables.filter(|path| path.extension().is_some_and(|end| end == "sst"));
