@@ -24,7 +24,7 @@ const READ_WORK_PER_KEY: u64 = 10;
 /// The work after which a log entry takes only light writes. The proposer fills an entry by the size of its
 /// commands, and a replica applies it as one batch. For example, a thousand short requests that each copy
 /// 20 MiB of values would otherwise exhaust the memory of every replica, and again at every restart.
-const FULL_ENTRY_WORK: u64 = MAX_ETCD_WRITE_WORK / 8;
+const FULL_ENTRY_WORK: u64 = 50_000;
 /// The most work of a light write.
 const LIGHT_WRITE_WORK: u64 = 256;
 
