@@ -118,6 +118,18 @@ async fn no_write_is_lost_and_no_watch_has_a_gap_through_a_kill_a_split_a_merge_
     }
     assert!(follow(&Etcd::plain(cluster.any().port).await).await == events, "the history has changed");
 
+    // A follower's replica learns of a commit later than its gateway, yet no client may see time go back.
+    for node in &cluster.nodes {
+        let etcd = Etcd::plain(node.port).await;
+        for _ in 0..10 {
+            let at = until_ok(async || etcd.put("own", "").await).await;
+            let found =
+                until_ok(async || etcd.range(RangeRequest { serializable: true, ..under("own") }).await)
+                    .await;
+            assert!(revision(&found.header) >= at, "{found:?} is before {at}");
+        }
+    }
+
     // Followers too must drop a put that a later read of its transaction refuses.
     etcd.compact(events.len() as i64).await.unwrap();
     let refused = all([put("never", ""), Request::Range(RangeRequest { revision: 2, ..under("") })]);

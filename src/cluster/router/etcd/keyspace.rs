@@ -1,6 +1,9 @@
 //! Requests to the shard of a keyspace.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicI64, Ordering::SeqCst},
+};
 
 use quoring_api::{
     error::Error,
@@ -30,12 +33,14 @@ use crate::cluster::{
 pub struct Keyspace {
     pub(super) router: Router,
     pub(super) name: Arc<str>,
+    /// The highest revision in the answers to it and its clones.
+    seen: Arc<AtomicI64>,
 }
 
 impl Keyspace {
     /// The name must be [valid](etcd::is_name).
     pub fn new(router: &Router, name: &str) -> Self {
-        Self { router: router.clone(), name: name.into() }
+        Self { router: router.clone(), name: name.into(), seen: Arc::default() }
     }
 
     /// Checks a transaction, and runs it. One that cannot write takes no log entry, and has this consistency.
@@ -58,11 +63,51 @@ impl Keyspace {
             range.counted = counts.find(&self.name, range);
             page = Some(Box::new(range.clone()));
         }
-        let answer = self.read(Question::Txn(txn), room_bytes, consistency, deadline).await?;
+        let answer = match consistency {
+            Consistency::Stale => Box::pin(self.read_monotonic(txn, room_bytes, deadline)).await?,
+            Consistency::Linearizable => {
+                self.read(Question::Txn(txn), room_bytes, consistency, deadline).await?
+            }
+        };
         if let (Some(range), Answer::Txn(revision, done)) = (page, &answer) {
             done.outcomes.iter().for_each(|(_, outcome)| counts.note(&self.name, &range, *revision, outcome));
         }
         Ok(answer)
+    }
+
+    /// Reads any replica, unless that is behind an earlier answer and the leader can be reached. A member of
+    /// etcd has applied all that it has answered, so its clients expect a serializable read to show their
+    /// last put.
+    async fn read_monotonic(
+        &self,
+        txn: Txn,
+        room_bytes: usize,
+        deadline: Instant,
+    ) -> Result<Answer, Failure> {
+        let (seen, now) = (self.seen.load(SeqCst), Instant::now());
+        let read =
+            |consistency, deadline| self.read(Question::Txn(txn.clone()), room_bytes, consistency, deadline);
+        match read(Consistency::Stale, deadline).await {
+            Ok(Answer::Txn(revision, _)) if revision < seen => {}
+            Err(Failure::Refused(Refusal::FutureRevision)) => {}
+            answer => return answer,
+        }
+        match read(Consistency::Linearizable, now + (deadline - now) / 2).await {
+            Err(Failure::Failed(_)) => read(Consistency::Stale, deadline).await,
+            answer => answer,
+        }
+    }
+
+    /// Notes the revision of an answer.
+    fn note(&self, answer: Answer) -> Answer {
+        let revision = match &answer {
+            Answer::Done(at) | Answer::Txn(at, _) | Answer::Lease(at, _) | Answer::Leases(at, _) => *at,
+            Answer::History(page) => page.reached,
+            Answer::Status(status) => status.revision,
+            _ => 0,
+        };
+        self.seen.fetch_max(revision, SeqCst);
+        answer
     }
 
     /// Changes the keyspace. A change that has to wait for the sweep helps it along.
@@ -109,7 +154,7 @@ impl Keyspace {
             && let (AnyReply::Added(AddedReply::Etcd(answer)), _) = decode_any_reply(&reply)?
         {
             if !matches!(answer, Err(Refusal::EntryFull)) {
-                return Ok(answer?);
+                return Ok(self.note(answer?));
             }
             if !has_time(began, deadline) {
                 return Err(Error::Busy("the shard has too many large writes".into()).into());
@@ -128,7 +173,7 @@ impl Keyspace {
         let query = AnyQuery::Added(AddedQuery::Etcd(Read::new(&self.name, room_bytes, question)));
         let row = etcd::row(&self.name);
         match self.router.send_query(Target::Row(&row), query, consistency, deadline).await?.0.result {
-            AnyResult::Added(AddedResult::Etcd(answer)) => Ok(answer?),
+            AnyResult::Added(AddedResult::Etcd(answer)) => Ok(self.note(answer?)),
             _ => Err(unexpected().into()),
         }
     }
