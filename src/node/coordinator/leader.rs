@@ -150,8 +150,11 @@ fn next_steps(coordinator: &Coordinator, group: &CoordinatorReplica) -> Vec<Step
             coordinator.observations.lock().retain(map, |id| state.pinged().contains_key(id));
             let observed = observed(coordinator, &state, map, group, Instant::now());
             let stays_full = |node: &NodeId| coordinator.observations.lock().stays_full(map, *node);
-            let full = map.workers.keys().copied().filter(stays_full).collect();
-            plan::next_steps(map, &plan::Policy::default(), &observed, &coordinator.heats.lock(), &full)
+            let mut setbacks = plan::Setbacks::default();
+            setbacks.full = map.workers.keys().copied().filter(stays_full).collect();
+            setbacks.failed_splits =
+                coordinator.observations.lock().failed_splits(SPLIT_COOLDOWN, Instant::now());
+            plan::next_steps(map, &plan::Policy::default(), &observed, &coordinator.heats.lock(), &setbacks)
         }
     }
 }

@@ -399,6 +399,12 @@ impl Observations {
         is_due
     }
 
+    /// Returns the shards whose split was tried in vain at least `pause` ago, each with the time since then.
+    pub(super) fn failed_splits(&self, pause: Duration, now: Instant) -> BTreeMap<GroupId, Duration> {
+        let ages = self.splits.iter().map(|(group, last)| (*group, now.saturating_duration_since(*last)));
+        ages.filter(|(_, age)| *age >= pause).collect()
+    }
+
     /// Allows another split for size, after a successful one, as soon as the shard's new size is known.
     pub(super) fn clear_split(&mut self, group: GroupId) {
         self.splits.remove(&group);

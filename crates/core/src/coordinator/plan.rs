@@ -14,6 +14,7 @@ use std::{
     borrow::Cow,
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
+    time::Duration,
 };
 
 use quoring_api::ids::{GroupId, KeyRange, NodeId, Position};
@@ -88,20 +89,30 @@ pub enum Step {
     },
 }
 
+/// What the coordinators' leader has learned over time.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Setbacks {
+    /// The workers whose disks have been full for `replace_after`. Their replicas are replaced as those of
+    /// lost workers are.
+    pub full: BTreeSet<NodeId>,
+    /// The shards whose split for size has failed and may be tried again, each with the time since then.
+    pub failed_splits: BTreeMap<GroupId, Duration>,
+}
+
 /// Returns the next steps; none if everything is in place or under way. The shards that have load are placed
-/// by that load. The disks of the workers in `full` have been full for `replace_after`, so their replicas are
-/// replaced as those of lost workers are.
+/// by that load.
 pub fn next_steps(
     map: &ClusterMap,
     policy: &Policy,
     observed: &Observed,
     heats: &Heats,
-    full: &BTreeSet<NodeId>,
+    setbacks: &Setbacks,
 ) -> Vec<Step> {
     if map.shards.is_empty() {
         return initial_placement(map, policy, observed).map(Step::Propose).into_iter().collect();
     }
-    let plan = Planner { map, policy, observed, heats, full };
+    let plan = Planner { map, policy, observed, heats, setbacks };
     let initialized: Vec<GroupId> = plan.newly_initialized();
     if !initialized.is_empty() {
         // A placement proposed together with it would be for an epoch that this command ends.
@@ -163,7 +174,7 @@ struct Planner<'p> {
     policy: &'p Policy,
     observed: &'p Observed,
     heats: &'p Heats,
-    full: &'p BTreeSet<NodeId>,
+    setbacks: &'p Setbacks,
 }
 
 /// The urgency of a move whose old worker is alive and stays.
@@ -270,7 +281,7 @@ impl Planner<'_> {
         }
         // If nobody has room, placement must still know the full workers, to drop their surplus replicas.
         if !workers.active.is_empty() {
-            workers.silent.retain(|node| !self.full.contains(node));
+            workers.silent.retain(|node| !self.setbacks.full.contains(node));
         }
         workers
     }
@@ -328,8 +339,9 @@ impl Planner<'_> {
     fn replace_lost_newcomers(&self, shard: &mut Shard, workers: &Workers) {
         let Some(report) = self.report(shard.group) else { return };
         let lives = |node: &NodeId| is_active(self.observed, *node) || workers.silent.contains(node);
-        let stays =
-            |node: &NodeId| (lives(node) && !self.full.contains(node)) || report.voters.contains(node);
+        let stays = |node: &NodeId| {
+            (lives(node) && !self.setbacks.full.contains(node)) || report.voters.contains(node)
+        };
         let places = shard.replicas.len();
         shard.replicas.retain(stays);
         let lost = places - shard.replicas.len();
@@ -512,6 +524,9 @@ impl Planner<'_> {
             // A phase may end before all of them have split.
             large.sort_by_key(|group| Reverse(self.report(*group).and_then(|report| report.bytes)));
         }
+        // No split can divide one large row, such as a keyspace. Such shards take turns behind the others, or
+        // four of them would use up the room for ever.
+        large.sort_by_key(|group| self.setbacks.failed_splits.get(group).map(Reverse));
         large.into_iter().take(room).map(|group| Step::Split { group }).collect()
     }
 

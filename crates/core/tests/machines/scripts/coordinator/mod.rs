@@ -24,6 +24,7 @@
 //! incomplete NODE, copies NODE [GROUP…]    its state is being rebuilt; its replicas, told under this map
 //! coordinates NODE [no]                    a worker with or without a replica of the coordinator group
 //! full [NODE…]                             the workers whose disks have been full for replace_after
+//! unsplit GROUP MS                         a split for its size failed this long ago
 //! waited MS                                how long the first worker has waited
 //! lead NODE GROUP…                         sets the groups' leader; voters and learners stay
 //! voters GROUP NODE,…, learners GROUP NODE,…, leaderless GROUP…
@@ -44,11 +45,7 @@ mod merging;
 mod observing;
 mod showing;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt::Write as _,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 
 use quoring_api::{
     command::Timestamp,
@@ -75,7 +72,7 @@ struct Coordinators {
     /// The records as they would be on disk.
     disk: BTreeMap<Vec<u8>, Vec<u8>>,
     observed: Observed,
-    full: BTreeSet<NodeId>,
+    setbacks: plan::Setbacks,
     at: u64,
 }
 
@@ -247,10 +244,11 @@ impl Coordinators {
         bound("moves", &mut policy.moves_max);
         bound("per_worker", &mut policy.moves_per_worker_max);
         bound("transfers", &mut policy.transfers_max);
-        let steps = plan::next_steps(self.map(), &policy, &self.observed, &Default::default(), &self.full);
+        let steps =
+            plan::next_steps(self.map(), &policy, &self.observed, &Default::default(), &self.setbacks);
         assert_eq!(
             steps,
-            plan::next_steps(self.map(), &policy, &self.observed, &Default::default(), &self.full),
+            plan::next_steps(self.map(), &policy, &self.observed, &Default::default(), &self.setbacks),
             "same input, same steps"
         );
         steps

@@ -38,7 +38,13 @@ impl Coordinators {
                 let seen = self.observed.workers.entry(NodeId(words.number())).or_default();
                 seen.clock_off_ms = Some(words.next().parse().unwrap()).filter(|off| *off != 0);
             }
-            "full" => self.full = words.rest().iter().map(|node| NodeId(node.parse().unwrap())).collect(),
+            "full" => {
+                self.setbacks.full = words.rest().iter().map(|node| NodeId(node.parse().unwrap())).collect()
+            }
+            "unsplit" => {
+                let group = GroupId(words.number());
+                self.setbacks.failed_splits.insert(group, std::time::Duration::from_millis(words.number()));
+            }
             "room" => {
                 let seen = self.observed.workers.entry(NodeId(words.number())).or_default();
                 seen.room_bytes = Some(words.number());
