@@ -4,19 +4,15 @@ use std::{sync::Arc, time::Duration};
 
 use quoring_api::ids::NodeId;
 use quoring_core::{
-    auth::{Caller, DataRight, Grant, Rights},
+    auth::{Caller, DataRight, Rights},
     shard::etcd::{self, Revision},
 };
 use quoring_etcd::ResponseHeader;
 
-use super::{
-    method::Method,
-    share::{Share, TABLE_PREFIX},
-    status::Status,
-};
+use super::{method::Method, share::Share, status::Status};
 use crate::http::{
-    audit::record::Audit, context::Gateway, quotas::account::Account, routing::access,
-    server::signals::ClientConnection,
+    audit::record::Audit, context::Gateway, keyspace_tokens::only_keyspace, quotas::account::Account,
+    routing::access, server::signals::ClientConnection,
 };
 
 /// The keyspace of a client that has neither a token nor a certificate.
@@ -83,26 +79,9 @@ pub(super) fn keyspace_of<'a>(
     )))
 }
 
-fn only_keyspace(rights: &Rights) -> Option<&str> {
-    let mut found = None;
-    for grant in rights.grants() {
-        if let Grant::Data { table, rows, can } = grant
-            && rows.is_all()
-            && !can.is_empty()
-            && (table.matches(TABLE_PREFIX) || table.as_str().starts_with(TABLE_PREFIX))
-        {
-            let name = table.as_str().strip_prefix(TABLE_PREFIX).filter(|name| !name.ends_with('*'))?;
-            if *found.get_or_insert(name) != name {
-                return None;
-            }
-        }
-    }
-    found
-}
-
 #[cfg(test)]
 mod tests {
-    use quoring_core::auth::Pattern;
+    use quoring_core::auth::{Grant, Pattern};
 
     use super::*;
 

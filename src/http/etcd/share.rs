@@ -7,7 +7,6 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
-    time::Duration,
 };
 
 use metrics::{Counter, Gauge};
@@ -22,8 +21,11 @@ use super::{
     status::{CODES, Code, Status},
 };
 use crate::{
-    cluster::router::{Router, etcd::Keyspace},
-    http::{context::Gateway, wait_limits::WaitLimits},
+    cluster::router::{
+        Router,
+        etcd::{Keyspace, rest_after},
+    },
+    http::{context::Gateway, keyspace_tokens::TABLE_PREFIX, wait_limits::WaitLimits},
     runtime::{
         memory::{
             MemoryBudget, Reservation,
@@ -32,9 +34,6 @@ use crate::{
         metrics::{ETCD_REQUESTS_TOTAL, ETCD_WATCHES},
     },
 };
-
-/// The beginning of the table whose permissions are those of a keyspace.
-pub(super) const TABLE_PREFIX: &str = "etcd/";
 
 /// The keyspaces that use a node at once. Only as many get metrics of their own.
 const MAX_NODE_KEYSPACES: usize = 4_096;
@@ -54,12 +53,10 @@ const MAX_UNRESERVED_NOTICES: usize = 32;
 const MAX_KEYSPACE_WRITE_BYTES: usize = 4 << 20;
 /// The least that a write counts for, in bytes.
 pub(super) const MIN_ETCD_WRITE_BYTES: usize = 8 << 10;
+/// The least that a write counts for, for each key that it touches.
+pub(super) const WRITTEN_KEY_BYTES: usize = 4 << 10;
 /// Its part of each memory budget, as a divisor.
 const KEYSPACE_MEMORY_DIVISOR: usize = 4;
-/// A wide write that takes this long is followed by an equal rest, in which the shard serves the neighbours.
-const SLOW_WIDE_WRITE: Duration = Duration::from_millis(50);
-/// The longest rest. A write may have been slow because of an election.
-const MAX_WIDE_WRITE_REST: Duration = Duration::from_secs(1);
 
 /// The shares of a node, by keyspace.
 #[derive(Default)]
@@ -163,10 +160,7 @@ pub(super) struct WideWrite<'s> {
 
 impl Drop for WideWrite<'_> {
     fn drop(&mut self) {
-        let took = self.began.elapsed();
-        if took >= SLOW_WIDE_WRITE {
-            *self.next = Instant::now() + took.min(MAX_WIDE_WRITE_REST);
-        }
+        *self.next = Instant::now() + rest_after(self.began.elapsed());
     }
 }
 
@@ -272,5 +266,24 @@ impl Counters {
             metrics::counter!(ETCD_REQUESTS_TOTAL, "keyspace" => keyspace, "method" => method.name(), "code" => code)
         };
         self.handles[method as usize][code as usize].get_or_init(make).increment(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_huge_answer_leaves_memory_for_a_neighbor() {
+        let node = MemoryBudget::new(32 << 20, "responses", Gauge::noop());
+        let [greedy, neighbor] = [(); 2].map(|()| Part {
+            own: Allowance::new(8 << 20, "bytes"),
+            node: node.clone(),
+            wait_limits: WaitLimits::new(),
+            waiters: Arc::default(),
+        });
+        let huge = greedy.wait(64 << 20, Instant::now()).await.ok();
+        assert_eq!(huge.as_ref().map(Memory::bytes), Some(64 << 20));
+        assert!(greedy.take(1).is_err() && neighbor.take(3 << 20).is_ok());
     }
 }

@@ -18,7 +18,7 @@ use super::{
     method::Method,
     outbox::{FREE_ANSWER_BYTES, Outbox, SENDING_BYTES},
     requests,
-    share::MIN_ETCD_WRITE_BYTES,
+    share::{MIN_ETCD_WRITE_BYTES, WRITTEN_KEY_BYTES},
     status::Status,
 };
 use crate::{
@@ -47,7 +47,7 @@ pub(super) async fn serve(call: &Call<'_>, inbox: Inbox<'_>, outbox: &mut Outbox
     let account = call.authorize(DataRight::Read)?;
     account.iter().for_each(|account| account.charge(request.len()));
     let (deadline, request_bytes) = (Instant::now() + call.timeout, request.len());
-    let mut unary = Unary { call, deadline, request_bytes, is_change: false, outbox: &mut *outbox };
+    let mut unary = Unary { call, deadline, request_bytes, keys: 0, is_change: false, outbox: &mut *outbox };
     let answer = async {
         match call.method {
             Method::Range | Method::Put | Method::DeleteRange | Method::Txn => {
@@ -83,6 +83,8 @@ struct Unary<'c, 'o> {
     call: &'c Call<'c>,
     deadline: Instant,
     request_bytes: usize,
+    /// The number of keys that a write may touch.
+    keys: usize,
     is_change: bool,
     outbox: &'c mut Outbox<'o>,
 }
@@ -98,8 +100,8 @@ impl Unary<'_, '_> {
             if is_wide {
                 _wide_write = Some(share.wide_write(last_turn).await?);
             }
-            _turn =
-                Some(share.write_bytes.wait(self.request_bytes.max(MIN_ETCD_WRITE_BYTES), last_turn).await?);
+            let weight = self.request_bytes.max(self.keys * WRITTEN_KEY_BYTES).max(MIN_ETCD_WRITE_BYTES);
+            _turn = Some(share.write_bytes.wait(weight, last_turn).await?);
         } else if is_wide {
             // A client that gives up and asks again must not queue behind its own dead calls.
             (_turn, room) = tokio::select! {
@@ -140,6 +142,7 @@ impl Unary<'_, '_> {
     async fn transact(&mut self, txn: Txn, consistency: Consistency) -> Result<Message, Status> {
         let call = self.call;
         if txn.writes() {
+            self.keys = keys_of(&txn);
             audit(call, &txn, None);
             self.announce().await?;
         }
@@ -209,6 +212,12 @@ impl Unary<'_, '_> {
             }]);
             self.announce().await?;
         }
+        if call.method == Method::Revoke {
+            match self.few_keys(lease).await? {
+                Some(keys) => self.keys = keys,
+                None => is_wide = true,
+            }
+        }
         let answer = self.ask(&ask, is_wide).await?;
         if let Answer::Status(status) = &answer {
             status.phase.admit()?;
@@ -245,6 +254,19 @@ impl Unary<'_, '_> {
         })
     }
 
+    /// Returns the number of a lease's keys, unless they are many.
+    async fn few_keys(&self, id: i64) -> Result<Option<usize>, Status> {
+        /// A lease whose time is over shows no keys, but may still have a few.
+        const UNSEEN_KEYS: usize = 16;
+        let (keyspace, question) = (&self.call.share.keyspace, Question::Lease { id, wants_keys: true });
+        match keyspace.read(question, FREE_ANSWER_BYTES, Consistency::Linearizable, self.deadline).await {
+            Ok(Answer::Lease(_, Some(lease))) => Ok(Some(lease.keys.len())),
+            Ok(_) => Ok(Some(UNSEEN_KEYS)),
+            Err(Failure::Refused(Refusal::NeedsRoom)) => Ok(None),
+            Err(failure) => Err(failure.into()),
+        }
+    }
+
     /// Removes the compacted history.
     async fn sweep(&self) -> Result<(), Status> {
         loop {
@@ -254,6 +276,13 @@ impl Unary<'_, '_> {
             }
         }
     }
+}
+
+/// Counts the comparisons and the operations of a transaction's longest path.
+fn keys_of(txn: &Txn) -> usize {
+    let of_op = |op: &Op| if let Op::Txn(inner) = op { keys_of(inner) } else { 1 };
+    let of_branch = |ops: &[Op]| ops.iter().map(of_op).sum::<usize>();
+    txn.compare.len() + of_branch(&txn.success).max(of_branch(&txn.failure))
 }
 
 /// Gives the audit log the writes of a transaction, or, once it is done, which of them have run.

@@ -57,7 +57,7 @@ pub(crate) async fn serve(
     stop: impl Future<Output = ()>,
 ) {
     let mut stop = pin!(stop);
-    let server = Server { gateway: Arc::clone(&context.0), tls, app, grpc };
+    let server = Server { gateway: Arc::clone(&context.0), tls, app, grpc, tenants: Arc::default() };
     server.gateway.wait_limits.set_descriptors((limits.descriptors - limits.descriptors / 8) as usize);
     let reserve = AddressLimit::new(limits.reserved.min(limits.descriptors as usize / 8));
     let mut connections =
@@ -119,8 +119,14 @@ impl Connections {
         let descriptor = u32::try_from(socket.as_raw_fd()).unwrap_or(u32::MAX);
         self.server.gateway.wait_limits.set_crowded(self.open.len() >= data);
         let working = self.open.len().saturating_sub(self.server.gateway.wait_limits.connections());
-        let is_reserved = working >= data || descriptor >= descriptors - descriptors / 8;
-        let share = is_reserved.then(|| self.reserve.take(addr.ip()));
+        // The kernel hands out the lowest free descriptor, so all lower ones are in use. A higher one may be
+        // in use too, which only the number of connections shows.
+        let free_descriptors = match (descriptors - descriptors / 8) as usize {
+            most if descriptor as usize >= most => 0,
+            most => most.saturating_sub(self.open.len().max(descriptor as usize)).max(1),
+        };
+        let room = data.saturating_sub(working).min(free_descriptors);
+        let share = (room == 0).then(|| self.reserve.take(addr.ip()));
         if working >= data + reserved || descriptor >= descriptors || matches!(share, Some(None)) {
             metrics::counter!(HTTP_CONNECTIONS_REFUSED_TOTAL).increment(1);
             if let Some(omitted) = self.refusals.pass() {
@@ -131,7 +137,7 @@ impl Connections {
         }
         let server = self.server.clone();
         self.open.spawn(async move {
-            serve_connection(server, socket, addr, is_reserved).await;
+            serve_connection(server, socket, addr, room).await;
             drop(share);
         });
     }

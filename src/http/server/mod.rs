@@ -9,3 +9,4 @@ pub(super) mod piece;
 mod protocols;
 pub(super) mod shared;
 pub(super) mod signals;
+mod tenants;

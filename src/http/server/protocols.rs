@@ -19,6 +19,7 @@ use super::{
     http2,
     shared::Server,
     signals::{ClientConnection, Security},
+    tenants,
 };
 use crate::{
     http::{
@@ -30,22 +31,23 @@ use crate::{
 
 type Serving = BoxFuture<'static, ()>;
 
-/// Serves a connection until it ends. With `reserved`, it is one beyond the limit for clients.
-pub(super) async fn serve_connection(server: Server, socket: TcpStream, addr: SocketAddr, reserved: bool) {
+/// Serves a connection until it ends. `room` is the number of places that were free for clients when it
+/// arrived. If there was none, the connection is a reserved one.
+pub(super) async fn serve_connection(server: Server, socket: TcpStream, addr: SocketAddr, room: usize) {
     // Boxed, so that the state of the handshake is freed, and requests do not pass through it.
-    let serving = Box::pin(negotiate(server, socket, addr, reserved)).await;
+    let serving = Box::pin(negotiate(server, socket, addr, room)).await;
     if let Some(serving) = serving {
         serving.await;
     }
 }
 
 /// Finds the protocol of a connection. Returns the future that serves it, if it is a client's.
-async fn negotiate(server: Server, socket: TcpStream, addr: SocketAddr, reserved: bool) -> Option<Serving> {
+async fn negotiate(server: Server, socket: TcpStream, addr: SocketAddr, room: usize) -> Option<Serving> {
     // A response is written whole: waiting for more data to send with it would only delay it.
     if let Err(error) = socket.set_nodelay(true) {
         tracing::debug!(%addr, %error, "set TCP_NODELAY");
     }
-    let idle_timeout = server.gateway.backend.idle_timeout();
+    let (reserved, idle_timeout) = (room == 0, server.gateway.backend.idle_timeout());
     let keep_alive = format!("timeout={}", idle_timeout.as_secs());
     let keep_alive = HeaderValue::from_str(&keep_alive).unwrap_or(HeaderValue::from_static(""));
     let client = ClientConnection {
@@ -65,7 +67,7 @@ async fn negotiate(server: Server, socket: TcpStream, addr: SocketAddr, reserved
             let client = ClientConnection { security: Security::Missing, ..client };
             serve_plain(server, socket, client).await
         }
-        Accepted::Client(stream, trust) => Some(serve_tls(server, stream, trust, client)),
+        Accepted::Client(stream, trust) => Some(serve_tls(server, stream, trust, client, room)),
         Accepted::Node(stream) => {
             let socket = PeerSocket::Tls(Box::new(stream));
             server.gateway.node.upgrade(PeerStream { socket, addr, share: None });
@@ -99,11 +101,19 @@ async fn begins_http2(socket: &TcpStream) -> std::io::Result<bool> {
 }
 
 /// Serves a client by the protocol that it has chosen in its handshake, as long as its certificate counts.
-fn serve_tls(server: Server, stream: TlsStream, trust: Trust, client: ClientConnection) -> Serving {
+fn serve_tls(
+    server: Server,
+    stream: TlsStream,
+    trust: Trust,
+    client: ClientConnection,
+    room: usize,
+) -> Serving {
     let (addr, revoked) = (client.addr, trust.revoked(&stream));
     // A certificate without a name must not get the keyspace of the clients without a certificate.
     let subject = stream.get_ref().1.peer_certificates().map(|_| common_name(&stream).unwrap_or_default());
     let client = ClientConnection { security: Security::Tls, subject, ..client };
+    let (name, tenants) = (client.subject.clone(), server.tenants.clone());
+    let has_token = name.as_ref().is_some_and(|name| tenants::has_token(&server.gateway, name));
     let serving = if is_http2(&stream) {
         // A steady reader of an event stream must not seem to have stalled.
         stream.limit_unsent();
@@ -111,11 +121,14 @@ fn serve_tls(server: Server, stream: TlsStream, trust: Trust, client: ClientConn
     } else {
         serve_http1(server, stream, client).boxed()
     };
-    let Some(revoked) = revoked else { return serving };
+    let Some((revoked, name)) = revoked.zip(name) else { return serving };
     Box::pin(async move {
         tokio::select! {
-            () = serving => {}
+            // A client of gRPC backs off only if its connection ends before the server's first frame.
+            biased;
+            () = tenants.until_surplus(&name, has_token, room) => {}
             () = revoked => tracing::debug!(%addr, "close a connection: its authority was removed"),
+            () = serving => {}
         }
     })
 }

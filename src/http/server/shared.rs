@@ -8,7 +8,7 @@ use h2::{RecvStream, server::SendResponse};
 use hyper::Request;
 use tokio::time::{sleep, timeout};
 
-use super::{piece::Piece, signals::ClientConnection};
+use super::{piece::Piece, signals::ClientConnection, tenants::Tenants};
 use crate::{
     http::{
         context::Gateway,
@@ -31,6 +31,7 @@ pub(crate) struct Server {
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) app: Router,
     pub(crate) grpc: Grpc,
+    pub(crate) tenants: Arc<Tenants>,
 }
 
 impl Server {

@@ -51,6 +51,7 @@ impl Client {
             grpc: crate::http::etcd::service(Arc::clone(&gateway)),
             gateway,
             tls: None,
+            tenants: Arc::default(),
         };
         let connection = ClientConnection {
             addr: server.addr,

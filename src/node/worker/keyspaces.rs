@@ -8,11 +8,14 @@ use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
 use parking_lot::Mutex;
 use quoring_api::{command::Timestamp, error::Error, format::ClusterVersion};
 use quoring_core::shard::etcd::{self, Change, LeaseId};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::state::Worker;
 use crate::{
-    cluster::{replica::ShardReplica, router::etcd::Keyspace},
+    cluster::{
+        replica::ShardReplica,
+        router::etcd::{Keyspace, rest_after},
+    },
     runtime::tasks::spawn_blocking,
 };
 
@@ -78,7 +81,7 @@ async fn sweep(keyspace: Keyspace, group: ShardReplica) {
 }
 
 async fn end_leases(keyspace: Keyspace, group: ShardReplica, leases: Vec<LeaseId>) {
-    let (keyspace, group) = (&keyspace, &group);
+    let (keyspace, group, began) = (&keyspace, &group, Instant::now());
     let end = |lease| async move {
         if group.is_leader()
             && let Err(failure) =
@@ -88,4 +91,5 @@ async fn end_leases(keyspace: Keyspace, group: ShardReplica, leases: Vec<LeaseId
         }
     };
     stream::iter(leases).for_each_concurrent(MAX_ENDING_LEASES, end).await;
+    sleep(rest_after(began.elapsed())).await;
 }

@@ -3,6 +3,7 @@
 mod calls;
 pub(crate) mod client;
 mod faults;
+mod floods;
 mod refusals;
 mod restores;
 mod rights;

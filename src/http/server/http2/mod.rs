@@ -155,6 +155,7 @@ async fn accept(
             is_for_grpc = is_call;
             if is_for_grpc {
                 findings.dismiss();
+                client.subject.iter().for_each(|name| server.tenants.note_call(name));
             }
         }
         let has_fragment = findings.has_fragment(respond.stream_id());

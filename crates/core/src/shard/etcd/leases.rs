@@ -50,22 +50,26 @@ impl Draft<'_> {
         Ok(records)
     }
 
-    fn lease_keys(&self, id: LeaseId) -> Result<Vec<Bytes>, Stop> {
+    fn lease_keys(&self, id: LeaseId, takes_room: bool) -> Result<Vec<Bytes>, Stop> {
         let (mut keys, first) = (Vec::new(), self.row.cell(Kind::Attached).lease(id));
         let key_at = first.0.len() - self.row.start.len();
         self.scan(first.clone(), first.end(), &mut |column, _| {
-            keys.push(layout::read_key(&column[key_at..])?);
+            let key = layout::read_key(&column[key_at..])?;
+            if takes_room {
+                self.take_room(ENTRY_BYTES + key.len())?;
+            }
+            keys.push(key);
             Ok(Continue(()))
         })?;
         Ok(keys)
     }
 
     pub(super) fn lease(&self, id: LeaseId, wants_keys: bool) -> Result<Answer, Stop> {
+        // The keys take room even if the time is over, so a gateway can tell whether a revocation is large.
+        let keys = if wants_keys { self.lease_keys(id, true)? } else { Vec::new() };
         let Some((LeaseRecord { ttl, .. }, end)) = self.lease_record(id)?.zip(self.lease_end(id)?) else {
             return Ok(Answer::Lease(self.revision(), None));
         };
-        let keys = if wants_keys { self.lease_keys(id)? } else { Vec::new() };
-        self.take_room(keys.iter().map(|key| ENTRY_BYTES + key.len()).sum())?;
         // The question comes after the shard's last entry, so a whole second is no longer left.
         let left = ttl.min(((end.0 - self.now.0 - 1) / 1_000) as i64);
         Ok(Answer::Lease(self.revision(), Some(Lease { id, ttl, left, keys })))
@@ -99,7 +103,7 @@ impl Draft<'_> {
         self.remove(self.row.cell(Kind::Lease).lease(id));
         self.remove(self.row.cell(Kind::Timer).lease(id));
         self.head.leases = self.head.leases.saturating_sub(1);
-        for key in self.lease_keys(id)? {
+        for key in self.lease_keys(id, false)? {
             self.change(&key, self.newest(&key)?, Record::default(), &[])?;
         }
         Ok(())

@@ -23,6 +23,10 @@ use crate::shard::{
     view::{Fatal, View, try_scan},
 };
 
+/// The work of a keyspace's ended leases after which the others wait for the next search. If all large leases
+/// ended at once, the writes of other keyspaces would wait behind all of them.
+const MAX_ENDING_WORK: u64 = 50_000;
+
 /// Returns the keyspaces of a shard by name, each with the version of its last change.
 pub(super) fn heads(
     view: &(impl View + ?Sized),
@@ -95,7 +99,7 @@ pub(crate) fn in_arc(
 pub struct Chores {
     /// The keyspaces whose sweep is due.
     pub sweeps: Vec<String>,
-    /// The keyspaces with leases whose time is over.
+    /// The keyspaces with leases whose time is over. Further leases may follow once these have ended.
     pub ended: Vec<(String, Vec<LeaseId>)>,
     /// When more will be due, unless a keyspace changes.
     pub due_at: Timestamp,
@@ -115,12 +119,16 @@ pub fn chores(view: &dyn View, shard: AnyShard, now: Timestamp) -> Result<Chores
         if head.phase != Phase::Open {
             continue;
         }
-        let (row, mut ended) = (Row::new(shard, &name), Vec::new());
+        let (row, mut ended, mut work) = (Row::new(shard, &name), Vec::new(), 0);
         let draft = Draft::new(view, &row, &meta, head, 0);
         for lease in Stop::separate(draft.lease_records())?.unwrap_or_default() {
             match draft.lease_end(lease.id)? {
                 Some(end) if now < end => chores.due_at = chores.due_at.min(end),
-                _ => ended.push(lease.id),
+                _ if work >= MAX_ENDING_WORK => {}
+                _ => {
+                    ended.push(lease.id);
+                    work += lease.work;
+                }
             }
         }
         chores.ended.extend((!ended.is_empty()).then_some((name, ended)));

@@ -1,4 +1,4 @@
-//! The fixed bytes of a keyspace's requests, answers and cells, and the bound on a log entry. Postcard
+//! The fixed bytes of a keyspace's requests, answers and cells, and the bounds on its work. Postcard
 //! doubles a signed number.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,11 @@ use super::{
 use crate::{
     additions::{AddedQuery, AddedReply, AddedResult},
     fixed_bytes::{check, check_message, check_variants},
-    shard::{AnyShard, cell, meta::Meta, view::Overlay},
+    shard::{
+        AnyShard, cell,
+        meta::Meta,
+        view::{Overlay, State},
+    },
 };
 
 const SPAN: &str = "01 'a' 01 'b'";
@@ -201,4 +205,26 @@ fn an_entry_that_has_copied_much_takes_only_light_writes() {
     let refusals = [(); 5].map(|()| put(copy.clone(), &mut work));
     assert_eq!(refusals, [None, None, None, None, Some(Refusal::EntryFull)]);
     assert_eq!((put(large, &mut work), put(copy, &mut 0)), (None, None));
+}
+
+#[test]
+fn large_leases_end_a_few_at_a_time() {
+    let (shard, empty) = (AnyShard::new(GroupId(1), AnyPartitioner::Xxh3), BTreeMap::new());
+    let (mut state, mut meta) = (Overlay::new(&empty), Meta::read(&empty, shard).unwrap());
+    let mut write = |state: &mut dyn State, change| {
+        apply(state, shard, &mut meta, &Write::new("k", 0, change), &mut 0).unwrap().unwrap().unwrap();
+    };
+    for lease in 1..=3 {
+        write(&mut state, Change::Grant { id: lease, ttl: 2 });
+        for number in 0..7_000 {
+            let put = Put { key: format!("{lease}/{number}").into(), lease, ..Put::default() };
+            write(&mut state, Change::Txn(Txn::of(Op::Put(put))));
+        }
+    }
+    for expected in [vec![1, 2], vec![3]] {
+        assert_eq!(chores(&state, shard, Timestamp(2_000)).unwrap().ended, [("k".into(), expected.clone())]);
+        for lease in expected {
+            write(&mut state, Change::Revoke(lease));
+        }
+    }
 }
