@@ -41,7 +41,22 @@ impl LimitsArgs {
         if limits.is_empty() && !none {
             return Ok(Some(client.token(Some(&name)).await?["limits"].clone()));
         }
+        if !none {
+            warn_of_lost_quota(client, &name, &limits).await;
+        }
         dry_run.run(client.set_limits(&name, &limits)).await
+    }
+}
+
+/// An error is left for the change itself to report.
+async fn warn_of_lost_quota(client: &Client, name: &str, new: &Limits) {
+    let Ok(mut token) = client.token(Some(name)).await else { return };
+    let old: Limits = serde_json::from_value(token["limits"].take()).unwrap_or_default();
+    let whole = old.stored_bytes.filter(|_| new.stored_bytes.is_none());
+    let tables = old.tables.iter().filter(|(table, _)| !new.tables.contains_key(*table));
+    let flags = tables.map(|(table, bytes)| format!("--table {table}={bytes}B"));
+    for flag in flags.chain(whole.map(|bytes| format!("--stored-bytes {bytes}B"))) {
+        tracing::warn!("the token {name} loses a storage quota; to keep it, also pass {flag}");
     }
 }
 

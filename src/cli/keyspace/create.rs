@@ -53,6 +53,9 @@ impl Create {
         if [ROOT, "ca"].contains(&name) {
             return Err(Failure::Usage(format!("the name '{name}' is reserved; choose another")));
         }
+        if name.is_empty() {
+            return Err(Failure::Usage("a keyspace needs a name".into()));
+        }
         let client = connection.client()?;
         accepted(client.put_keyspace(name, settings).dry_run().await?)?;
         if !Token::is_name(name) {
@@ -75,6 +78,8 @@ impl Create {
         };
         if needs_token {
             accepted(token::create(&client, name).dry_run().await?)?;
+        } else if has_auth {
+            token::check_expiry(&client, name).await?;
         }
 
         let (mut nodes, wanted) = endpoints::candidates(&client, name).await?;
@@ -110,8 +115,8 @@ impl Create {
             // Nobody learns the secret, because the certificate stands for it.
             token::create(&client, name).run().await.map_err(lacking)?;
         }
-        if has_auth && let Some(end) = token::confine(&client, name).await.map_err(lacking)? {
-            tracing::warn!("the token {name} is valid only until {end}, and so are these flags");
+        if has_auth {
+            token::confine(&client, name).await.map_err(lacking)?;
         }
         let urls: Vec<_> = nodes.iter().take(wanted).map(Server::to_string).collect();
         print_line(&format!("--etcd-servers={}", urls.join(",")))?;
@@ -130,7 +135,8 @@ impl Create {
         match Issued::check_vacant(path, name) {
             Err(_) if !self.renew && dir.has_client(name) => Ok(false),
             Err(taken) if !self.renew => Err(Failure::Failed(format!(
-                "{taken}, and is not valid for the client {name}; choose another name, or replace it with --renew"
+                "{taken}, and is not valid for the client {name}, which needs that common name, no host names \
+                 and a CA of ca.pem; choose another name, or replace it with --renew"
             ))),
             _ => dir.check_signer().map(|()| true).map_err(failed),
         }

@@ -4,6 +4,8 @@ use quoring_client::{Client, Error, Issued, Operation};
 use quoring_core::auth::Limits;
 use serde_json::{Value, json};
 
+use crate::cli::exit::Failure;
+
 /// The token that has the name of a keyspace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Namesake {
@@ -30,12 +32,25 @@ pub(super) fn create<'c>(client: &'c Client, keyspace: &str) -> Operation<'c, Is
 }
 
 /// Gives the token a storage quota of zero, unless it has one. Its permissions also hold in the data API,
-/// where the keyspace's quota does not count. Returns when the token expires, if it does.
-pub(super) async fn confine(client: &Client, keyspace: &str) -> Result<Option<String>, Error> {
+/// where the keyspace's quota does not count.
+pub(super) async fn confine(client: &Client, keyspace: &str) -> Result<(), Error> {
     let mut token = client.token(Some(keyspace)).await?;
     let limits: Limits = serde_json::from_value(token["limits"].take()).unwrap_or_default();
-    if !limits.has_quota() {
+    if limits.stored_bytes.is_none() && !limits.tables.contains_key(&format!("etcd/{keyspace}")) {
         client.set_limits(keyspace, &Limits { stored_bytes: Some(0), ..limits }).run().await?;
     }
-    Ok(token["expires"].as_str().map(str::to_owned))
+    Ok(())
+}
+
+/// Fails if the token has expired, and warns if it will.
+pub(super) async fn check_expiry(client: &Client, keyspace: &str) -> Result<(), Failure> {
+    let token = client.token(Some(keyspace)).await?;
+    let Some(end) = token["expires"].as_str() else { return Ok(()) };
+    if humantime::parse_rfc3339(end).is_ok_and(|end| end.elapsed().is_ok()) {
+        return Err(Failure::Failed(format!(
+            "the token {keyspace} expired at {end}; revoke it, and repeat the command to get a new one"
+        )));
+    }
+    tracing::warn!("the token {keyspace} is valid only until {end}, and so are the flags");
+    Ok(())
 }

@@ -105,6 +105,7 @@ async fn a_local_cluster_gains_and_loses_tenants() {
     for (line, code, words) in [
         ("create ops", 1, "other permissions"),
         ("create root", 2, "reserved"),
+        ("create ", 2, "needs a name"),
         ("create a@b", 2, "no token can"),
         ("create node", 1, "not valid for the client"),
         ("create node --renew", 1, "belongs to a node"),
@@ -118,6 +119,15 @@ async fn a_local_cluster_gains_and_loses_tenants() {
     with(&operator, "keyspace create red").await.fails(1, &["root"]);
     run("keyspace create red --dry-run").await.exits(0);
     assert!(!tls.join("red.pem").exists() && !tls.join("ops.pem").exists());
+
+    run("auth token create late --allow read,write,list:etcd/late --ttl 1s").await.exits(0);
+    eventually("an expired token gives no flags", HEAL, async || {
+        let output = run("keyspace create late --dry-run").await;
+        if output.stderr.contains("expired at") { Ok(output.exits(1)) } else { Err(output.stderr) }
+    })
+    .await;
+    let warning = run("auth token limits blue --table=other=1GiB --dry-run").await.exits(0).stderr;
+    assert!(warning.contains("also pass --stored-bytes 0B"), "{warning}");
 
     // A tenant has no say, and an operator cannot delete what it may not write.
     let tenant = run("auth token rotate blue").await.exits(0).stdout;
