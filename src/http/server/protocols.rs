@@ -113,7 +113,7 @@ fn serve_tls(
     let subject = stream.get_ref().1.peer_certificates().map(|_| common_name(&stream).unwrap_or_default());
     let client = ClientConnection { security: Security::Tls, subject, ..client };
     let (name, tenants) = (client.subject.clone(), server.tenants.clone());
-    let has_token = name.as_ref().is_some_and(|name| tenants::has_token(&server.gateway, name));
+    let is_tenant = name.as_ref().and_then(|name| tenants::is_tenant(&server.gateway, name));
     let serving = if is_http2(&stream) {
         // A steady reader of an event stream must not seem to have stalled.
         stream.limit_unsent();
@@ -126,7 +126,7 @@ fn serve_tls(
         tokio::select! {
             // A client of gRPC backs off only if its connection ends before the server's first frame.
             biased;
-            () = tenants.until_surplus(&name, has_token, room) => {}
+            () = tenants.until_surplus(&name, is_tenant, room) => {}
             () = revoked => tracing::debug!(%addr, "close a connection: its authority was removed"),
             () = serving => {}
         }

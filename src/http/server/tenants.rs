@@ -1,6 +1,6 @@
 //! Keeps one tenant of etcd's API from taking all connections of a node.
 //!
-//! A tenant is the common name of a client certificate whose token selects a keyspace. Without such a token,
+//! A tenant is the common name of a client certificate whose token selects a keyspace. Without any token,
 //! only a gRPC call shows a tenant.
 //!
 //! A tenant may hold about as many connections as the node still has room for. For example, a controller
@@ -20,10 +20,10 @@ use crate::{
     runtime::{metrics::HTTP_CONNECTIONS_REFUSED_TOTAL, throttle::Throttle},
 };
 
-/// Returns whether a common name has a token that selects a keyspace.
-pub(super) fn has_token(gateway: &Gateway, name: &str) -> bool {
-    let Some(map) = gateway.backend.map() else { return false };
-    map.auth.tokens.get(name).is_some_and(|token| only_keyspace(&token.rights).is_some())
+/// Returns whether the token of a common name selects a keyspace; `None` if no token applies.
+pub(super) fn is_tenant(gateway: &Gateway, name: &str) -> Option<bool> {
+    let map = gateway.backend.map().filter(|map| map.auth.enabled)?;
+    map.auth.tokens.get(name).map(|token| only_keyspace(&token.rights).is_some())
 }
 
 /// The open connections that have a client certificate.
@@ -45,7 +45,7 @@ struct Place<'t>(&'t Tenants, &'t str);
 impl Tenants {
     /// Counts a connection, and returns if it has to be closed. `room` is the number of places that were
     /// free when it arrived.
-    pub(super) async fn until_surplus(&self, name: &Arc<str>, has_token: bool, room: usize) {
+    pub(super) async fn until_surplus(&self, name: &Arc<str>, is_tenant: Option<bool>, room: usize) {
         let (others, mut has_called) = {
             let mut by_name = self.by_name.lock();
             let holder = by_name.entry(name.clone()).or_default();
@@ -53,11 +53,11 @@ impl Tenants {
             (holder.connections - 1, holder.has_called.subscribe())
         };
         let _place = Place(self, name);
-        if others <= room {
+        if others <= room || is_tenant == Some(false) {
             return pending().await;
         }
         // A client may open all its connections before its first call.
-        let _ = has_called.wait_for(|has_called| has_token || *has_called).await;
+        let _ = has_called.wait_for(|has_called| is_tenant.is_some() || *has_called).await;
         metrics::counter!(HTTP_CONNECTIONS_REFUSED_TOTAL).increment(1);
         if let Some(omitted) = self.refusals.pass() {
             let certificate = &**name;
@@ -98,15 +98,20 @@ mod tests {
     fn only_a_tenant_loses_its_surplus() {
         let (tenants, name) = (Tenants::default(), Arc::from("a"));
         let mut open: Vec<_> =
-            (0..10).rev().map(|room| Box::pin(tenants.until_surplus(&name, false, room))).collect();
+            (0..10).rev().map(|room| Box::pin(tenants.until_surplus(&name, None, room))).collect();
         for (caller, left) in [("b", 10), ("a", 5)] {
             tenants.note_call(caller);
             open.retain_mut(|connection| connection.now_or_never().is_none());
             assert_eq!(open.len(), left);
-            assert!(tenants.until_surplus(&name, true, 4).now_or_never().is_some());
+            for is_tenant in [true, false] {
+                assert_eq!(
+                    tenants.until_surplus(&name, Some(is_tenant), 4).now_or_never().is_some(),
+                    is_tenant
+                );
+            }
         }
         assert_eq!(
-            [4, 5].map(|room| tenants.until_surplus(&name, false, room).now_or_never()),
+            [4, 5].map(|room| tenants.until_surplus(&name, None, room).now_or_never()),
             [Some(()), None]
         );
         drop(open);
