@@ -27,6 +27,8 @@ const MAX_ENDING_LEASES: usize = 32;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Job {
     EndLeases,
+    /// A job of its own, because a lock must not wait for its rests.
+    EndLargeLeases,
     Sweep,
 }
 
@@ -71,6 +73,11 @@ impl KeyspaceJobs {
             let work = end_leases(keyspace(&name), group.clone(), leases);
             begin((name, Job::EndLeases), work.boxed());
         }
+        for (name, leases) in chores.ended_large {
+            let (work, began) = (end_leases(keyspace(&name), group.clone(), leases), Instant::now());
+            let rest = move |()| sleep(rest_after(began.elapsed()));
+            begin((name, Job::EndLargeLeases), work.then(rest).boxed());
+        }
         Ok(chores.due_at)
     }
 }
@@ -81,7 +88,7 @@ async fn sweep(keyspace: Keyspace, group: ShardReplica) {
 }
 
 async fn end_leases(keyspace: Keyspace, group: ShardReplica, leases: Vec<LeaseId>) {
-    let (keyspace, group, began) = (&keyspace, &group, Instant::now());
+    let (keyspace, group) = (&keyspace, &group);
     let end = |lease| async move {
         if group.is_leader()
             && let Err(failure) =
@@ -91,5 +98,4 @@ async fn end_leases(keyspace: Keyspace, group: ShardReplica, leases: Vec<LeaseId
         }
     };
     stream::iter(leases).for_each_concurrent(MAX_ENDING_LEASES, end).await;
-    sleep(rest_after(began.elapsed())).await;
 }

@@ -23,7 +23,9 @@ use crate::shard::{
     view::{Fatal, View, try_scan},
 };
 
-/// The work of a keyspace's ended leases after which the others wait for the next search. If all large leases
+/// The most work of a small lease, such as that of a lock.
+const SMALL_LEASE_WORK: u64 = 256;
+/// The work of a keyspace's large leases after which the others wait for the next search. If all of them
 /// ended at once, the writes of other keyspaces would wait behind all of them.
 const MAX_ENDING_WORK: u64 = 50_000;
 
@@ -99,8 +101,10 @@ pub(crate) fn in_arc(
 pub struct Chores {
     /// The keyspaces whose sweep is due.
     pub sweeps: Vec<String>,
-    /// The keyspaces with leases whose time is over. Further leases may follow once these have ended.
+    /// The keyspaces with small leases whose time is over.
     pub ended: Vec<(String, Vec<LeaseId>)>,
+    /// The same for large leases, the smallest first. Further ones may follow once these have ended.
+    pub ended_large: Vec<(String, Vec<LeaseId>)>,
     /// When more will be due, unless a keyspace changes.
     pub due_at: Timestamp,
 }
@@ -108,7 +112,12 @@ pub struct Chores {
 /// Returns what is due at a time.
 pub fn chores(view: &dyn View, shard: AnyShard, now: Timestamp) -> Result<Chores, Fatal> {
     let meta = Meta::read(view, shard)?;
-    let mut chores = Chores { sweeps: Vec::new(), ended: Vec::new(), due_at: Timestamp(u64::MAX) };
+    let mut chores = Chores {
+        sweeps: Vec::new(),
+        ended: Vec::new(),
+        ended_large: Vec::new(),
+        due_at: Timestamp(u64::MAX),
+    };
     for (name, _, head) in heads(view, shard, &meta)? {
         match head.sweep_at {
             // A sweep that seems far off was ordered before an operator has set the time back.
@@ -119,21 +128,33 @@ pub fn chores(view: &dyn View, shard: AnyShard, now: Timestamp) -> Result<Chores
         if head.phase != Phase::Open {
             continue;
         }
-        let (row, mut ended, mut work) = (Row::new(shard, &name), Vec::new(), 0);
+        let (row, mut ended, mut large) = (Row::new(shard, &name), Vec::new(), Vec::new());
         let draft = Draft::new(view, &row, &meta, head, 0);
         for lease in Stop::separate(draft.lease_records())?.unwrap_or_default() {
             match draft.lease_end(lease.id)? {
                 Some(end) if now < end => chores.due_at = chores.due_at.min(end),
-                _ if work >= MAX_ENDING_WORK => {}
-                _ => {
-                    ended.push(lease.id);
-                    work += lease.work;
-                }
+                _ if lease.work > SMALL_LEASE_WORK => large.push((lease.work, lease.id)),
+                _ => ended.push(lease.id),
             }
         }
+        chores.ended_large.extend((!large.is_empty()).then(|| (name.clone(), next_to_end(large))));
         chores.ended.extend((!ended.is_empty()).then_some((name, ended)));
     }
     Ok(chores)
+}
+
+/// Chooses among large leases, each of which comes with its work.
+fn next_to_end(mut leases: Vec<(u64, LeaseId)>) -> Vec<LeaseId> {
+    leases.sort_unstable();
+    let (mut chosen, mut sum) = (Vec::new(), 0);
+    for (work, id) in leases {
+        chosen.push(id);
+        sum += work;
+        if sum >= MAX_ENDING_WORK {
+            break;
+        }
+    }
+    chosen
 }
 
 /// Returns what the write of a key means for those who wait: the classes of the [scopes](layout::scope) that

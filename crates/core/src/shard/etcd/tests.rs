@@ -208,21 +208,23 @@ fn an_entry_that_has_copied_much_takes_only_light_writes() {
 }
 
 #[test]
-fn large_leases_end_a_few_at_a_time() {
+fn large_leases_end_a_few_at_a_time_and_hold_up_no_small_one() {
     let (shard, empty) = (AnyShard::new(GroupId(1), AnyPartitioner::Xxh3), BTreeMap::new());
     let (mut state, mut meta) = (Overlay::new(&empty), Meta::read(&empty, shard).unwrap());
     let mut write = |state: &mut dyn State, change| {
         apply(state, shard, &mut meta, &Write::new("k", 0, change), &mut 0).unwrap().unwrap().unwrap();
     };
-    for lease in 1..=3 {
+    for (lease, keys) in [(1, 7_001), (2, 7_000), (3, 7_000), (4, 1)] {
         write(&mut state, Change::Grant { id: lease, ttl: 2 });
-        for number in 0..7_000 {
+        for number in 0..keys {
             let put = Put { key: format!("{lease}/{number}").into(), lease, ..Put::default() };
             write(&mut state, Change::Txn(Txn::of(Op::Put(put))));
         }
     }
-    for expected in [vec![1, 2], vec![3]] {
-        assert_eq!(chores(&state, shard, Timestamp(2_000)).unwrap().ended, [("k".into(), expected.clone())]);
+    for expected in [vec![2, 3], vec![1]] {
+        let due = chores(&state, shard, Timestamp(2_000)).unwrap();
+        assert_eq!(due.ended, [("k".into(), vec![4])]);
+        assert_eq!(due.ended_large, [("k".into(), expected.clone())]);
         for lease in expected {
             write(&mut state, Change::Revoke(lease));
         }
