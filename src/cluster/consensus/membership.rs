@@ -97,12 +97,26 @@ impl Group {
                 return Ok(MembershipProgress::InProgress);
             }
             let voters = target.iter().map(|id| id.0).collect();
+            // If this leader is to leave, its successor completes the change.
+            *self.proposed_voters.lock() = wanted.contains_key(&self.me).then_some(target);
             return changed(
                 self.raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), false).await,
             );
         }
         let unwanted = status.learners.iter().map(|id| id.0).collect();
         changed(self.raft.change_membership(ChangeMembers::RemoveNodes(unwanted), false).await)
+    }
+
+    /// Returns, once, the voters that this replica has proposed, when they are committed and still current.
+    ///
+    /// A caller could not find this by comparing the voters at intervals. For example, a new replica can
+    /// join, take over, remove the old leader and hand over again between two looks. Nor does the result of
+    /// the proposal show it: the entry may be committed after a timeout, or by the next leader.
+    pub(crate) fn take_completed_change(&self) -> Option<BTreeSet<NodeId>> {
+        self.proposed_voters.lock().take_if(|proposed| {
+            let status = self.status();
+            status.voters == *proposed && status.members_committed && !status.joint
+        })
     }
 
     /// Returns whether enough of these members for a majority of `voters` acknowledge an append.

@@ -12,7 +12,7 @@ use quoring_api::{
         diagnosis::Severity::{Critical, Notice, Warning},
         events::Event,
     },
-    ids::{Epoch, GroupId, NodeId},
+    ids::{Epoch, GroupId},
 };
 use tokio::time::{Instant, sleep};
 
@@ -97,6 +97,8 @@ pub(in crate::node) fn record_start(node: &Node, name: &str) {
 
 /// Records that the node is about to end, and why if it has failed.
 pub(in crate::node) fn record_end(node: &Node, name: &str, failure: Option<&anyhow::Error>) {
+    // The next look would come too late for these.
+    record(node, completed_moves(node));
     let subject = format!("node {name} at {}", node.advertise);
     let end = |severity, what: &str| Change::new(Kind::Stop, severity, format!("{subject} {what}"));
     let changes = match failure {
@@ -110,23 +112,15 @@ pub(in crate::node) fn record_end(node: &Node, name: &str, failure: Option<&anyh
     record(node, changes.into_iter().map(|change| change.of_node(node.advertise.as_str())));
 }
 
-/// What the last look has shown of a group.
-#[derive(Default)]
-struct GroupObservation {
-    /// The last term in which this node has led it.
-    led_term: u64,
-    /// Its last voters outside of a change.
-    voters: BTreeSet<NodeId>,
-}
-
 /// Looks at the node as long as it runs.
 pub(in crate::node) async fn watch(roles: Arc<Roles>) {
     let node = &roles.node;
-    let (mut groups, mut known_faults) = (BTreeMap::new(), BTreeSet::new());
+    let (mut led_terms, mut known_faults) = (BTreeMap::new(), BTreeSet::new());
     let (mut won, mut next_election_event) = (BTreeSet::new(), Instant::now());
     while !node.is_stopping() {
         sleep(LOOK_INTERVAL).await;
-        record(node, look_at_groups(node, &mut groups, &mut won));
+        record(node, completed_moves(node));
+        look_at_leaders(node, &mut led_terms, &mut won);
         if !won.is_empty() && Instant::now() >= next_election_event {
             record(node, [election(node, &std::mem::take(&mut won))]);
             next_election_event = Instant::now() + ELECTION_EVENT_INTERVAL;
@@ -135,33 +129,31 @@ pub(in crate::node) async fn watch(roles: Arc<Roles>) {
     }
 }
 
-/// Adds the groups that have elected this node to `won`, and returns the moves that it has completed.
-fn look_at_groups(
-    node: &Node,
-    seen: &mut BTreeMap<GroupId, GroupObservation>,
-    won: &mut BTreeSet<GroupId>,
-) -> Vec<Change> {
-    let (mut before, mut moves) = (std::mem::take(seen), Vec::new());
-    let Some(map) = node.router.map() else { return moves };
-    for ReplicaView { group: id, leader, voters, .. } in leaders::views(node, &PeerContacts::of(node)) {
+/// Returns the moves that this node has completed since the last call.
+fn completed_moves(node: &Node) -> Vec<Change> {
+    let Some(map) = node.router.map() else { return Vec::new() };
+    let shards = node.host.all().into_iter().filter(|group| group.id() != GroupId::COORDINATOR);
+    let moves = shards.filter_map(|group| {
+        let (id, voters) = (group.id(), group.take_completed_change()?);
+        let text = format!("shard {id} is now on {}", changes::workers(&map, &voters));
+        Some(Change::new(Kind::Move, Notice, text).of_shards([id]))
+    });
+    changes::condensed(moves.collect())
+}
+
+/// Adds the groups that have elected this node to `won`. `led_terms` has the last term in which this node has
+/// led each group.
+fn look_at_leaders(node: &Node, led_terms: &mut BTreeMap<GroupId, u64>, won: &mut BTreeSet<GroupId>) {
+    if node.router.map().is_none() {
+        return;
+    }
+    led_terms.retain(|id, _| node.host.get(*id).is_some());
+    for ReplicaView { group: id, leader, .. } in leaders::views(node, &PeerContacts::of(node)) {
         let term = node.host.get(id).filter(|_| leader == node.id()).and_then(|group| group.leader_term());
-        let mut now = before.remove(&id).unwrap_or_default();
-        if let Some(term) = term.filter(|term| *term > now.led_term) {
-            now.led_term = term;
+        if term.is_some_and(|term| led_terms.insert(id, term) != Some(term)) {
             won.insert(id);
         }
-        if let [voters] = &voters[..]
-            && *voters != now.voters
-        {
-            if term.is_some() && !now.voters.is_empty() && id != GroupId::COORDINATOR {
-                let text = format!("shard {id} is now on {}", changes::workers(&map, voters));
-                moves.push(Change::new(Kind::Move, Notice, text).of_shards([id]));
-            }
-            now.voters.clone_from(voters);
-        }
-        seen.insert(id, now);
     }
-    changes::condensed(moves)
 }
 
 fn election(node: &Node, won: &BTreeSet<GroupId>) -> Change {

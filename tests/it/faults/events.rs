@@ -34,6 +34,7 @@ async fn events_outlast_every_node_and_every_coordinator() {
 
     newcomer.kill();
     until_event(first, "", "down", &format!("is down at 127.0.0.1:{port}")).await;
+    until_event(first, "", "election", "was elected leader").await;
     let listed = async |node: &Node| {
         let answer = decided(node.http().get("/cluster/events?limit=1000")).await;
         answer.is(200).json()["events"].as_array().unwrap().clone()
@@ -43,7 +44,6 @@ async fn events_outlast_every_node_and_every_coordinator() {
         before.iter().filter(|it| it["kind"] == "order").map(|it| it["text"].to_string()).collect();
     assert!(orders.concat().contains("Change settings: max_value"), "{orders:?}");
     assert!(!orders.concat().contains("Compare") && !orders.concat().contains("nobody"), "{orders:?}");
-    assert!(before.iter().any(|event| event["kind"] == "election"));
 
     // Each coordinator saves all events, so the last one that is left still has them after a crash.
     let last = &cluster.nodes[2];
@@ -66,6 +66,24 @@ async fn events_outlast_every_node_and_every_coordinator() {
         "{shown:?}"
     );
     last.http().get("/cluster/events?kind=gossip").await.problem(400);
+}
+
+/// The worker that completes these moves has had each shard for only a moment. On the way, both workers vote.
+#[tokio::test]
+async fn each_completed_move_is_one_event() {
+    let mut cluster = Cluster::start("move-events", Spec { replication: 1, ..Spec::one() }).await;
+    let port = cluster.start_worker(None);
+    let (coordinator, old, new) = (&cluster.nodes[0], cluster.worker(0), cluster.worker(1));
+    let http = coordinator.http();
+    until_event(coordinator, "", "join", &format!("joined at 127.0.0.1:{port}")).await;
+    decided(http.call("POST", format!("/cluster/workers/{}/drain", old.id()))).await.is(202);
+
+    let shards = cluster.shards().await;
+    for shard in &shards {
+        until_event(coordinator, "", "move", &format!("Shard {shard} is now on {}", new.id())).await;
+    }
+    let events = decided(http.get("/cluster/events?kind=move")).await.is(200).text();
+    assert_eq!(events.matches("is now on").count(), shards.len(), "{events}");
 }
 
 #[tokio::test]

@@ -85,6 +85,8 @@ pub struct Group {
     pub(super) vote_lock: tokio::sync::Mutex<()>,
     /// The term in which this replica, as leader, has begun to transfer its leadership; 0 if none.
     pub(super) transfer_term: AtomicU64,
+    /// The voters that this replica, as leader, has last proposed: see [`Group::take_completed_change`].
+    pub(super) proposed_voters: Mutex<Option<BTreeSet<NodeId>>>,
     pub(crate) clock: Arc<Clock>,
     /// A majority of the voters confirms this node's clock.
     clock_confirmed: AtomicBool,
@@ -208,6 +210,7 @@ impl Group {
             backlog_limit: AtomicU64::new(u64::MAX),
             vote_lock: tokio::sync::Mutex::default(),
             transfer_term: AtomicU64::new(0),
+            proposed_voters: Mutex::default(),
             clock,
             clock_confirmed: AtomicBool::new(false),
             rules,
