@@ -65,8 +65,9 @@ class Build:
         """Compiles `PACKAGE/tests/TARGET/main.rs` with what that package depends on today."""
         name = read_toml(main.parents[2] / "Cargo.toml")["package"]["name"]
         package = next(it for it in read_toml(ROOT / "Cargo.lock")["package"] if it["name"] == name)
-        command = [str(ROOT / ".cargo/optimised/rustc"), "rustc", "--test", str(main), "-o", str(binary)]
+        command = [str(ROOT / ".ci/wrapper/rustc"), "rustc", "--test", str(main), "-o", str(binary)]
         command += ["--crate-name", binary.name, "--edition=2024", "--cap-lints=allow", "--cfg=tokio_unstable"]
+        command += ["-C", "opt-level=s", "-C", "lto=off", "-C", "debug-assertions=on"]
         command += [f"-L{path}" for path in sorted(self.search_paths)]
         # An optional dependency may not have been built.
         for key in sorted(self.libraries.keys() & {name, *package.get("dependencies", [])}):

@@ -40,8 +40,7 @@ class ReleasedTests(unittest.TestCase):
             (self.dir / name).parent.mkdir(parents=True, exist_ok=True)
             (self.dir / name).write_text(text)
         self.shell("git init && git add . && git update-ref refs/tags/release $(git write-tree)", 0)
-        for name in ".ci", ".cargo/optimised":
-            shutil.copytree(CI.parent / name, self.dir / name)
+        shutil.copytree(CI, self.dir / ".ci")
         (self.dir / "src/lib.rs").write_text("pub const N: u8 = 2;")
         self.shell("cargo build --offline --message-format json >messages", 0)
 

@@ -112,9 +112,20 @@ class Packages(unittest.TestCase):
         self.assertFalse((path / "cache").exists())
 
 
-class Wrappers(unittest.TestCase):
-    def test_each_wrapper_tells_its_version_to_cargo_and_to_sccache(self):
+class Wrapper(unittest.TestCase):
+    def test_it_tells_its_version_to_cargo_and_to_sccache(self):
         version = run("rustc", "-vV").stdout
-        for name in "optimised", "unoptimised":
-            for arguments in ["rustc", "-vV"], ["-vV"]:
-                self.assertEqual(run(CI.parent / ".cargo" / name / "rustc", *arguments).stdout, version)
+        for arguments in ["rustc", "-vV"], ["-vV"]:
+            self.assertEqual(run(CI / "wrapper/rustc", *arguments).stdout, version)
+
+    def test_it_lowers_only_the_programs_of_the_test_profile(self):
+        for arguments, added in [
+            ("--crate-name it -C opt-level=s -C debug-assertions=on --test", " -C opt-level=0"),
+            ("--crate-name quoring --crate-type lib -C opt-level=s -C debug-assertions=on", ""),
+            ("--crate-name quoring --crate-type bin -C opt-level=s -C lto=thin", ""),
+            ("--crate-name quoring --crate-type lib", ""),
+        ]:
+            self.assertEqual(run(CI / "wrapper/rustc", "echo", *arguments.split()).stdout, f"{arguments}{added}\n")
+
+    def test_plain_cargo_has_none(self):
+        self.assertNotIn("wrapper", (CI.parent / ".cargo/config.toml").read_text())

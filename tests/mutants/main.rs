@@ -159,7 +159,9 @@ fn copy_tree(to: &Path) {
 
 fn cargo(tree: &Path, mutant: &Mutant, last: &[&str]) -> Output {
     let mut command = Command::new("timeout");
-    command.arg(LONGEST_S.to_string()).args(["cargo", "test", "--locked"]).args(&mutant.test).args(last);
+    // Each bug needs a build of its own, which would take longer to optimise than its test runs.
+    command.arg(LONGEST_S.to_string()).args(["cargo", "test", "--locked", "--profile", "dev"]);
+    command.args(&mutant.test).args(last);
     command.current_dir(tree).env("CARGO_TARGET_DIR", tree.join("target"));
     if let Some(seeds) = mutant.seeds {
         command.env("SIM_SEEDS", seeds.to_string());
