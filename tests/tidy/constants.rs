@@ -159,8 +159,13 @@ fn internal_limits_agree_with_their_document() {
 #[test]
 fn the_limits_for_users_name_their_constants() {
     // Without sources, each constant that the page names is a complaint.
-    let named = wrong_bounds(&Source::read("docs/reference/limits.md").text, &[]);
-    assert!(named.len() > 100, "the tables have another form, so their values are not checked");
+    let common = Source::read("docs/reference/limits.md").text;
+    let internal = Source::read("docs/internals/limits.md").text;
+    let (_, rare) = internal.split_once("\n## Limits that users rarely meet\n").unwrap();
+    for (text, least) in [(&*common, 75), (rare, 100)] {
+        let named = wrong_bounds(text, &[]);
+        assert!(named.len() > least, "the tables have another form, so their values are not checked");
+    }
 }
 
 #[test]
