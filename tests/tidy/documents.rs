@@ -82,10 +82,10 @@ pub(crate) fn metrics(source: &str) -> Vec<(&str, &str)> {
     rows.filter_map(|row| Some((row.split(' ').next()?, row.split('"').nth(1)?))).collect()
 }
 
-/// Complains about metrics whose kind is not as the text of `docs/operations/monitoring.md` says, and about
+/// Complains about metrics whose kind is not as the text of `docs/reference/metrics.md` says, and about
 /// names that one of the two does not have.
 pub(crate) fn wrong_metrics(text: &str, metrics: &[(&str, &str)]) -> Vec<String> {
-    let histograms = text.split("\n#").find(|part| part.starts_with("## Histograms")).unwrap_or_default();
+    let histograms = text.split("\n#").find(|part| part.starts_with("# Histograms")).unwrap_or_default();
     let mut wrong = Vec::new();
     for (kind, name) in metrics {
         let documented = if name.ends_with("_total") {
@@ -174,9 +174,7 @@ fn metrics_of_another_kind_or_name_are_found() {
         "Gauge NO = \"no\"\ntable! {\n    Counter A = \"quoring_a_total\"\n        \"Help.\";\n\n    \
          Gauge B = \"quoring_b\"\n        \"Help.\";\n    Histogram C = \"quoring_c\"\n        \"Help.\";\n}\n",
     );
-    assert!(
-        wrong_metrics("`quoring_a_total`, `quoring_b`\n### Histograms\n`quoring_c`", &metrics).is_empty()
-    );
+    assert!(wrong_metrics("`quoring_a_total`, `quoring_b`\n## Histograms\n`quoring_c`", &metrics).is_empty());
     assert_eq!(
         wrong_metrics("`quoring_a_total` `quoring_c` `quoring_d`", &metrics),
         [
