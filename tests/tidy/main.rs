@@ -469,7 +469,7 @@ fn limits_agree_with_each_other_and_with_the_documents() {
             ambiguous_durations(&sources),
             wrong_order(&ORDERED_LIMITS, &sources),
             wrong_bounds(&limits, &sources),
-            wrong_metrics(&Source::read("docs/operations/monitoring.md").text, &metrics(&names)),
+            wrong_metrics(&Source::read("docs/reference/metrics.md").text, &metrics(&names)),
         ]
         .concat(),
     );
