@@ -21,6 +21,7 @@ mod history;
 mod limits;
 mod members;
 mod partitioners;
+mod peer;
 mod ranges;
 mod recipes;
 mod releases;
@@ -28,3 +29,9 @@ mod rust_client;
 mod settings;
 mod surroundings;
 mod trace;
+
+/// The binary under test.
+const QUORING: &str = env!("CARGO_BIN_EXE_quoring");
+
+/// The top of the source tree.
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");

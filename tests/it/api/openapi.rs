@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 
 use super::schema::find_mismatch;
-use crate::harness::{Call, Cluster, HEAL, Http, Response, Spec, Workdir, granted, new_lease};
+use crate::harness::{Call, Cluster, HEAL, Http, ROOT, Response, Spec, Workdir, granted, new_lease};
 
 const METHODS: [&str; 6] = ["GET", "HEAD", "PUT", "POST", "PATCH", "DELETE"];
 
@@ -413,7 +413,7 @@ async fn every_parameter_is_documented_and_known() {
 #[ignore = "needs an outside program: .ci/test release"]
 async fn a_generated_client_puts_gets_swaps_lists_and_sends_batches() {
     let cluster = Cluster::start("generated-client", Spec { replication: 1, ..Spec::one() }).await;
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = Path::new(ROOT);
     let mut script = Command::new(root.join(".ci/tools/openapi-client"));
     script.arg(root.join("tests/openapi/generated_client.py")).current_dir(cluster.dir.path());
     let output = script.arg(format!("http://127.0.0.1:{}", cluster.any().port)).output().await.unwrap();

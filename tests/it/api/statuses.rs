@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::harness::{Cluster, Raw};
+use crate::harness::{Cluster, ROOT, Raw};
 
 /// A status, and a test whose requests are answered with it.
 const PROVOKED: [(u16, &str, &str); 24] = [
@@ -56,7 +56,7 @@ fn every_status_of_the_table_has_its_test() {
 #[test]
 fn listed_tests_exist_and_mention_their_status() {
     for (status, file, test) in PROVOKED {
-        let path = format!("{}/tests/it/{file}", env!("CARGO_MANIFEST_DIR"));
+        let path = format!("{ROOT}/tests/it/{file}");
         let text = std::fs::read_to_string(&path).unwrap();
         let body =
             text.split_once(&format!("fn {test}(")).unwrap_or_else(|| panic!("{file} has no {test}")).1;

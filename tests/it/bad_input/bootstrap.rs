@@ -8,7 +8,10 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use super::membership::until_answers;
-use crate::harness::{HEAL, Http, Process, Workdir, ask, eventually, free_port};
+use crate::{
+    harness::{HEAL, Http, Process, Workdir, eventually, free_port},
+    peer::ask,
+};
 
 /// Returns the `--peers` argument for some ports, in the order in which coordinators name them.
 fn peers(ports: &[u16]) -> String {

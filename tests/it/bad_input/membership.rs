@@ -13,8 +13,9 @@ use quoring_api::{
 };
 use uuid::Uuid;
 
-use crate::harness::{
-    Cluster, HEAL, Http, Node, Process, Role, Spec, WallClock, ask, eventually, free_port, map_of,
+use crate::{
+    harness::{Cluster, HEAL, Http, Node, Process, Role, Spec, WallClock, eventually, free_port, map_of},
+    peer::ask,
 };
 
 pub(super) async fn until_answers(node: Http, status: u16, part: &str) {

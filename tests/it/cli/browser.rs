@@ -5,7 +5,7 @@ use std::{fs, path::Path, process::Stdio, time::Duration};
 use tokio::{process::Command, time::timeout};
 
 use super::down::Local;
-use crate::harness::{QUORING, Spec, not_run};
+use crate::harness::{QUORING, ROOT, Spec, not_run};
 
 /// Each step has a deadline of its own; this one ends a browser that hangs.
 const TOUR_TIMEOUT: Duration = Duration::from_secs(600);
@@ -21,7 +21,7 @@ async fn an_operator_uses_every_view_of_the_console() {
     fs::write(local.dir.path().join("cluster.toml"), spec.toml(&[], &[], &local.ports)).unwrap();
     local.run(&["up", "--tls", "--detach", "--wait"]).await.exits(0);
 
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = Path::new(ROOT);
     let mut tour = Command::new("setpriv");
     tour.args(["--pdeathsig", "KILL", "--"]);
     tour.args([root.join(".ci/tools/playwright"), root.join("tests/console/tour.py")]).arg(QUORING);

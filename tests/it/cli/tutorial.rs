@@ -17,7 +17,7 @@ const SAMPLE_PORTS: [&str; 6] = ["7001", "7002", "7003", "8001", "8002", "8003"]
 
 /// Reads a file of the repository, with `ports` in place of the sample's ports.
 fn read_with_ports(path: &str, ports: &[u16]) -> String {
-    let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap();
+    let text = fs::read_to_string(Path::new(crate::ROOT).join(path)).unwrap();
     // One pass, because a new port such as 27002 may contain a sample port.
     let replace = |piece: &str| match SAMPLE_PORTS.iter().zip(ports).find(|(old, _)| piece.starts_with(**old))
     {

@@ -7,9 +7,8 @@ use serde_json::json;
 use tokio::time::{Instant, interval};
 
 use super::{id_of, index, new_session};
-use crate::{
-    faults::merges::merge_down_to,
-    harness::{Call, Cluster, HEAL, Http, Raw, Response, Spec, begin_wait, eventually, until_waiting},
+use crate::harness::{
+    Call, Cluster, HEAL, Http, Raw, Response, Spec, begin_wait, eventually, merge_down_to, until_waiting,
 };
 
 const TTL: Duration = Duration::from_secs(4);

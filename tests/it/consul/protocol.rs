@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 
 use super::{check_error, id_of, index, new_session, op, txn};
-use crate::harness::{Cluster, Http, Raw, Spec, begin_wait, decided, until_waiting};
+use crate::harness::{Cluster, Http, ROOT, Raw, Spec, begin_wait, decided, until_waiting};
 
 #[tokio::test]
 async fn consuls_api_is_served_by_every_node() {
@@ -31,7 +31,7 @@ async fn consuls_api_is_served_by_every_node() {
 async fn py_consul_works() {
     let cluster = Cluster::start("py-consul", Spec { shards: 2, ..Spec::both_roles() }).await;
     cluster.until_at_rest().await;
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = Path::new(ROOT);
     let mut python = Command::new(root.join(".ci/tools/py-consul"));
     python
         .arg(root.join("tests/programs/py_consul.py"))

@@ -9,15 +9,12 @@ use h2::{
 };
 use http::HeaderMap;
 use prost::Message;
-use quoring::{
-    cluster::peer::network::Boxed,
-    runtime::tls::{ClientFiles, client_config},
-};
+use quoring_client::tls::{ClientFiles, client_config};
 use quoring_etcd::*;
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::TlsConnector;
 
-use crate::harness::{HEAL, eventually, host_of};
+use crate::harness::{Boxed, HEAL, eventually, host_of};
 
 pub(crate) const OK: u32 = 0;
 pub(crate) const INVALID_ARGUMENT: u32 = 3;

@@ -7,10 +7,7 @@ use quoring_etcd::*;
 use tokio::time::{Instant, interval};
 
 use super::{client::*, site::*};
-use crate::{
-    faults::merges::merge_down_to,
-    harness::{Cluster, HEAL, Spec, decided, eventually, quoring},
-};
+use crate::harness::{Cluster, HEAL, Spec, decided, eventually, merge_down_to, quoring};
 
 /// Updates a key as Kubernetes does, and returns the revision and value of each acknowledged update.
 async fn write(

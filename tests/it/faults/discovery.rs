@@ -8,9 +8,8 @@ use std::{
 
 use serde_json::json;
 
-use super::merges::merge_down_to;
 use crate::harness::{
-    Call, Cluster, Event, HEAL, Http, Response, Spec, Stream, eventually, new_lease, token_of,
+    Call, Cluster, Event, HEAL, Http, Response, Spec, Stream, eventually, merge_down_to, new_lease, token_of,
 };
 
 const SERVICES: &str = "/watch/services";

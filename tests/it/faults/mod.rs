@@ -20,7 +20,7 @@ mod lease_outage;
 mod log;
 mod log_compaction;
 mod majority;
-pub(crate) mod merges;
+mod merges;
 mod pause;
 mod remedies;
 mod restored_leases;

@@ -10,10 +10,9 @@ use std::{
 use quoring_core::coordinator::backups::chains::Name;
 use serde_json::{Value, json};
 
-use super::merges::merge_down_to;
 use crate::harness::{
     Cluster, HEAL, Load, Node, Output, START, Spec, can_mount, decided, eventually, find_tool, finish,
-    free_port, quoring, spawn_with, start_tool,
+    free_port, merge_down_to, quoring, spawn_with, start_tool,
 };
 
 const SCHEDULE: &str = "/backups/schedule";

@@ -15,7 +15,10 @@ use tokio::{
 };
 
 use super::verify::until_says;
-use crate::harness::{Call, Cluster, HEAL, Node, Role, Spec, ask, decided, eventually, free_port};
+use crate::{
+    harness::{Call, Cluster, HEAL, Node, Role, Spec, decided, eventually, free_port},
+    peer::ask,
+};
 
 const SECRET_FILE: &[&str] = &["--secret-file=secret"];
 

@@ -7,7 +7,7 @@ use futures_util::{FutureExt as _, stream};
 use http_body_util::{BodyExt, Empty, StreamBody, combinators::BoxBody};
 use hyper::{Request, body::Frame, client::conn::http1};
 use hyper_util::rt::TokioIo;
-use quoring::runtime::tls::{ClientFiles, client_config};
+use quoring_client::tls::{ClientFiles, client_config};
 use serde_json::Value;
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::TlsConnector;

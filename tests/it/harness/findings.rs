@@ -8,7 +8,7 @@ use regex::Regex;
 use serde_json::Value;
 use tokio::process::Command;
 
-use super::{HEAL, Node, Output, QUORING, eventually, finish, host_of, quoring};
+use super::{HEAL, Node, Output, QUORING, ROOT, eventually, finish, host_of, quoring};
 
 /// The failure, the kind of its finding, and words of that finding. `NODE` stands for the address of the node
 /// that has failed.
@@ -171,7 +171,7 @@ pub(crate) async fn check_named(observer: &Node, failure: &str, failed: Option<&
         order.map_or(Ok(()), |order| Err(format!("it runs, but: {}", order.as_str())))?;
     }
     if env::var_os("QUORING_SCREENSHOTS").is_some() {
-        let sources = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let sources = Path::new(ROOT);
         let mut look = Command::new(sources.join(".ci/tools/playwright"));
         look.arg(sources.join("tests/console/finding.py")).args([&addr(observer), failure]).args(&words);
         let output = look.output().await.unwrap();

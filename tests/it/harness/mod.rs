@@ -1,6 +1,8 @@
 //! The test harness: clusters of real processes, their faults, and clients for them.
 //!
 //! Nothing here sleeps in place of a condition: all waiting goes through [`eventually`].
+//!
+//! `crates/short-tests` shares the harness, which therefore uses neither the server's library nor RocksDB.
 
 mod cgroup;
 mod clock;
@@ -14,9 +16,10 @@ mod keep_alive;
 mod leases;
 mod lists;
 mod load;
+mod map;
+mod merges;
 mod network;
 mod node;
-mod peer;
 mod ports;
 mod preload;
 mod process;
@@ -46,9 +49,10 @@ pub(crate) use self::{
     leases::{granted, new_lease, run_out, token_of, until_gone},
     lists::{all_applied, check_by_name, counted, listed, names_in, pages, put_rows, statuses, sum_of},
     load::Load,
+    map::{incarnation, map_of},
+    merges::merge_down_to,
     network::{Network, in_network},
     node::{Node, Role},
-    peer::{ask, map_of},
     ports::{free_port, host_of},
     preload::with_slow_names,
     process::{Process, own_memory},
@@ -56,7 +60,7 @@ pub(crate) use self::{
     proxy::{Fate, Proxy},
     raw::Raw,
     s3::S3,
-    secure::set_authority,
+    secure::{Boxed, set_authority},
     spec::Spec,
     threads::with_few_threads,
     tools::{can_mount, earlier_binary, find_tool, not_run, start_tool},
@@ -64,6 +68,4 @@ pub(crate) use self::{
     waiting::{begin_wait, series, until_waiting},
     workdir::Workdir,
 };
-
-/// The binary under test.
-pub(crate) const QUORING: &str = env!("CARGO_BIN_EXE_quoring");
+pub(crate) use crate::{QUORING, ROOT};

@@ -11,9 +11,9 @@ use regex::Regex;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::{Http, Process, find_tool, free_port};
+use super::{Http, Process, ROOT, find_tool, free_port};
 
-const ALERTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/alerts.yaml");
+const ALERTS: &str = "docs/alerts.yaml";
 
 /// Interval between scrapes, and between evaluations.
 const INTERVAL: &str = "500ms";
@@ -46,7 +46,8 @@ impl Prometheus {
     pub(crate) fn with_jobs(dir: &Path, jobs: Value) -> Option<Self> {
         let programs = PathBuf::from(find_tool("prometheus")?);
         let mut check = Command::new(programs.join("promtool"));
-        let checked = check.args(["check", "rules", "--lint-fatal", ALERTS]).output().unwrap();
+        let alerts = format!("{ROOT}/{ALERTS}");
+        let checked = check.args(["check", "rules", "--lint-fatal"]).arg(&alerts).output().unwrap();
         assert!(checked.status.success(), "{checked:?}");
 
         let config = json!({
@@ -55,7 +56,7 @@ impl Prometheus {
             "scrape_configs": jobs,
         });
         fs::write(dir.join("prometheus.yaml"), config.to_string()).unwrap();
-        fs::write(dir.join("alerts.yaml"), shortened(&fs::read_to_string(ALERTS).unwrap())).unwrap();
+        fs::write(dir.join("alerts.yaml"), shortened(&fs::read_to_string(alerts).unwrap())).unwrap();
         let (port, program) = (free_port(), programs.join("prometheus"));
         let listen = format!("--web.listen-address=127.0.0.1:{port}");
         let args = ["--config.file=prometheus.yaml", "--storage.tsdb.path=tsdb", &listen];

@@ -2,15 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use quoring::cluster::rpc::node::GetMap;
-use quoring_api::ids::{NodeId, StoreId};
+use quoring_api::ids::NodeId;
 use quoring_core::ring::{
     map::ClusterMap,
     placement::{self, Policy, Workers},
 };
 use serde_json::Value;
 
-use super::{Cluster, HEAL, ask, eventually};
+use super::{Cluster, HEAL, eventually, map::read_map};
 
 impl Cluster {
     /// Waits until the cluster is healthy and its epoch stands.
@@ -26,7 +25,7 @@ impl Cluster {
             let epoch = &status["epoch"];
             // Nodes with a secret give their map to no stranger.
             if !self.spec.settings.contains("secret_file") {
-                let map = ask(self.any().port, StoreId::default(), &GetMap).await;
+                let map = read_map(self.any().port).await;
                 let map = map.map_err(|error| error.to_string())?.filter(|map| *epoch == map.epoch.0);
                 self.check_final(&map.ok_or("the node does not have the last map")?)?;
             }

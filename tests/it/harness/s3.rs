@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{
-    Http, Output, Process, START,
+    Http, Output, Process, ROOT, START,
     command::{finish, spawn_with},
     eventually, free_port,
 };
@@ -21,9 +21,9 @@ pub(crate) struct S3 {
 impl S3 {
     pub(crate) async fn start(dir: &Path) -> Self {
         let (port, log, mut command) = (free_port(), dir.join("moto.log"), Command::new("setpriv"));
-        let moto = concat!(env!("CARGO_MANIFEST_DIR"), "/.ci/tools/moto");
+        let moto = format!("{ROOT}/.ci/tools/moto");
         let file = File::create(&log).unwrap();
-        command.args(["--pdeathsig", "KILL", "--", moto, "--port", &port.to_string()]);
+        command.args(["--pdeathsig", "KILL", "--", &moto, "--port", &port.to_string()]);
         command.stdout(file.try_clone().unwrap()).stderr(file);
         let process = Process::spawn(command).unwrap();
         let create = async || {

@@ -7,14 +7,21 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use quoring::{
-    cluster::peer::network::Boxed,
-    runtime::tls::{ClientFiles, client_config},
+use quoring_client::tls::{ClientFiles, client_config};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
 };
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::ports::host_of;
+
+/// A connection with or without TLS.
+pub(crate) type Boxed = Box<dyn Duplex>;
+
+pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
 /// The authorities of the nodes that answer over TLS only, by port.
 static AUTHORITIES: Mutex<BTreeMap<u16, PathBuf>> = Mutex::new(BTreeMap::new());

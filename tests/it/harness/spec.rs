@@ -2,7 +2,7 @@
 
 use std::{env, fmt::Write, sync::LazyLock};
 
-/// The partitioner of clusters whose tests name none. `.ci/test` runs the API's tests again under `folders`.
+/// The partitioner of clusters whose tests name none. `.ci/test full` repeats the API's under `folders`.
 static PARTITIONER: LazyLock<String> =
     LazyLock::new(|| env::var("QUORING_TEST_PARTITIONER").unwrap_or_else(|_| "xxh3".into()));
 

@@ -9,7 +9,7 @@ use std::{
 
 use tokio::net::TcpStream;
 
-use super::{Process, START, eventually};
+use super::{Process, ROOT, START, eventually};
 
 /// Says why the calling test ends early. `.ci/timed.py` puts this line into the summary.
 pub(crate) fn not_run(why: &str) {
@@ -39,7 +39,7 @@ pub(crate) fn earlier_binary(commit: &str) -> Option<String> {
 }
 
 fn ask_script(script: &str, args: &[&str]) -> Option<String> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(".ci").join(script);
+    let script = Path::new(ROOT).join(".ci").join(script);
     let found = Command::new(script).args(args).output().unwrap();
     let why = String::from_utf8_lossy(&found.stderr);
     if found.status.code() == Some(3) {

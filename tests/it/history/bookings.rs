@@ -7,10 +7,7 @@ use quoring_client::{Client, Error, Key, ListOptions, Names, Tx};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::transactions::{restored, servers};
-use crate::{
-    faults::merges::merge_down_to,
-    harness::{Cluster, HEAL, Http, Spec, Workdir, decided, eventually, listed},
-};
+use crate::harness::{Cluster, HEAL, Http, Spec, Workdir, decided, eventually, listed, merge_down_to};
 
 const GUESTS: usize = 32;
 const BEDS: usize = 5;

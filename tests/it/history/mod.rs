@@ -2,6 +2,7 @@
 
 mod across_restore;
 mod bookings;
+mod command;
 mod observers;
 mod transactions;
 mod under_cuts;

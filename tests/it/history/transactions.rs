@@ -12,9 +12,9 @@ use quoring_client::{Client, Options};
 use serde_json::json;
 
 use super::observers::Observers;
-use crate::{
-    faults::merges::merge_down_to,
-    harness::{Cluster, HEAL, Http, Node, Spec, Workdir, decided, eventually, host_of, in_network, quoring},
+use crate::harness::{
+    Cluster, HEAL, Http, Node, Spec, Workdir, decided, eventually, host_of, in_network, merge_down_to,
+    quoring,
 };
 
 /// The timeout while one node is dead or isolated: clients that pick it soon get an answer.

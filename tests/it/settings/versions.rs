@@ -13,12 +13,12 @@ use serde_json::{Value, json};
 
 use super::{SETTINGS, change, gains, run, watches};
 use crate::{
-    faults::merges::merge_down_to,
     harness::{
-        Call, Cluster, HEAL, Http, Load, Node, QUORING, Spec, Stream, all_applied, ask, by_row,
-        check_by_name, decided, earlier_binary, eventually, granted, map_of, new_lease, put_rows, token_of,
+        Call, Cluster, HEAL, Http, Load, Node, QUORING, Spec, Stream, all_applied, by_row, check_by_name,
+        decided, earlier_binary, eventually, granted, map_of, merge_down_to, new_lease, put_rows, token_of,
         until_gone,
     },
+    peer::ask,
 };
 
 const VERSION: &str = "/cluster/version";
@@ -139,7 +139,14 @@ async fn large_values_go_to_blob_files_once_the_version_is_raised() {
 #[ignore = "needs an old binary: .ci/test release"]
 async fn the_last_release_and_this_binary_mix_up_and_down() {
     let commit = env::var("QUORING_PREVIOUS_COMMIT").ok().filter(|commit| !commit.is_empty());
-    let Some(earlier) = earlier_binary(commit.as_deref().unwrap_or("e94dada")) else { return };
+    let Some(earlier) = earlier_binary(commit.as_deref().unwrap_or("40ae372")) else { return };
+    mix_at_version(12, earlier).await;
+}
+
+#[tokio::test]
+#[ignore = "needs an old binary: .ci/test release"]
+async fn the_release_with_version_10_and_this_binary_mix_up_and_down() {
+    let Some(earlier) = earlier_binary("e94dada") else { return };
     mix_at_version(10, earlier).await;
 }
 

@@ -1,23 +1,16 @@
 //! Calls to a node on the protocol that nodes speak among themselves.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
-};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quoring::cluster::{
     peer::{Conn, ConnectionClass, Handler, Identity, Links, Peer, Reply},
-    rpc::{EncodedCall, Rpc, decode_reply, decode_result, node::GetMap},
+    rpc::{EncodedCall, Rpc, decode_reply, decode_result},
 };
-use quoring_api::{
-    error::Error,
-    ids::{Incarnation, StoreId},
-};
-use quoring_core::ring::map::ClusterMap;
+use quoring_api::{error::Error, ids::StoreId};
 use tokio::time::Instant;
 
-use super::HEAL;
+use crate::harness::{HEAL, incarnation};
 
 /// A node without RPC handlers.
 struct Silent;
@@ -26,13 +19,6 @@ impl Handler for Silent {
     fn dispatch(&self, _: &Arc<Conn>, _: u8, _: Bytes, reply: Reply) {
         reply.busy();
     }
-}
-
-/// Returns an incarnation that is higher than all before it, like every incarnation of an honest store.
-fn incarnation() -> Incarnation {
-    static DURABLE_SEQ: AtomicU64 = AtomicU64::new(1);
-    let durable_seq = DURABLE_SEQ.fetch_add(1, Ordering::Relaxed);
-    Incarnation { id: durable_seq, durable_seq }
 }
 
 /// Sends a node an RPC, as a node that belongs to no cluster yet.
@@ -45,8 +31,4 @@ pub(crate) async fn ask<R: Rpc>(port: u16, store: StoreId, request: &R) -> Resul
     links.close();
     let response = response.map_err(|error| Error::Unavailable(error.to_string()))?;
     decode_reply::<R>(&decode_result(response)?)
-}
-
-pub(crate) async fn map_of(port: u16) -> ClusterMap {
-    ask(port, StoreId::default(), &GetMap).await.unwrap().expect("it has a map")
 }
