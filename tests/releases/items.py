@@ -24,9 +24,6 @@ from pathlib import Path
 # The directory also has the documentation of examples.
 CRATES = ("quoring", "raft_store")
 
-# No release promises this crate. Its structs mirror etcd's messages, so they are exhaustive and gain fields with those.
-UNPROMISED = "quoring_etcd"
-
 # These modules exist only for tests, under the feature `samples`.
 SAMPLES = "sample"
 
@@ -239,7 +236,7 @@ def main():
     if arguments.update and not arguments.added_since:
         parser.error("--update needs --added-since")
     files = sorted(arguments.directory.glob("*.json"))
-    crates = [Crate(file) for file in files if file.stem.startswith(CRATES) and file.stem != UNPROMISED]
+    crates = [Crate(file) for file in files if file.stem.startswith(CRATES)]
     if not crates:
         sys.exit(f"{arguments.directory} has no JSON of rustdoc")
     if not arguments.added_since:

@@ -5,6 +5,8 @@ its logs. Shards were split, and one worker has missed the last writes and the l
 
 rounds.json has what a client would remember of each round of writes, and the time at which the recording ended.
 The directory `folders` has a second recording, of a cluster under that partitioner.
+
+The archive also has the encrypted chain of a backup schedule, and its key. etcdctl must be on the PATH.
 """
 
 import json
@@ -49,6 +51,10 @@ LARGE_KIB = {"blob": 40, "ahead": 300}
 DATACENTERS = ["dc1", "east"]
 
 ACCOUNTS = [f"account-{number}" for number in range(8)]
+
+# The map stores absolute paths. This one leads to the nodes' working directory, wherever the archive is unpacked.
+CWD = "/proc/self/cwd"
+SCHEDULE = {"to": f"file://{CWD}/backups", "key_file": f"{CWD}/backup.key", "every": "6h", "keep": "90d"}
 
 
 def write_cells(local, round):
@@ -153,12 +159,39 @@ def read_consul(local, dc):
     return {"name": dc, "keys": json.loads(body), "index": headers["X-Consul-Index"], "sessions": sessions}
 
 
+def etcdctl(local, *arguments):
+    command = ["etcdctl", f"--endpoints=127.0.0.1:{local.port}", "--write-out=json", *arguments]
+    return subprocess.check_output(command)
+
+
+def write_keyspace(local, round):
+    """Leaves a new, a changed, a leased and a deleted key, and returns the keyspace as it is then."""
+    lease = json.loads(etcdctl(local, "lease", "grant", "86400"))["ID"]
+    for key in "/every-round", f"/pods/é{round}", f"/last/{round}":
+        etcdctl(local, "put", key, f"round {round}")
+    etcdctl(local, "put", f"/leased/{round}", "leased", f"--lease={lease:x}")
+    etcdctl(local, "del", f"/last/{round - 1}")
+    listed = json.loads(etcdctl(local, "get", "--prefix", "/"))
+    return {"revision": listed["header"]["revision"], "kvs": listed["kvs"]}
+
+
+def back_up(local):
+    """Sets the schedule, which adds a backup to its chain, and returns the schedule's status after that backup."""
+    before = local.get("/backups/schedule")["last_good"]
+    local.call("PUT", "/backups/schedule", SCHEDULE)
+    while (status := local.get("/backups/schedule"))["last_good"] == before:
+        assert not status["failed"], status
+        time.sleep(0.1)
+    return status
+
+
 def write(local, round, waiter):
     """Makes a round of writes, and returns what a client would remember of it."""
     write_cells(local, round)
     write_consul(local, round)
     lease = grant(local)
     return {
+        "keyspace": write_keyspace(local, round),
         "slot": fill_slot(local, round),
         "transaction": transact(local, round),
         "lease": lease,
@@ -194,13 +227,19 @@ def kept(entry):
 def record_data(local, out, partitioner):
     local.configure(f'{SETTINGS}partitioner = "{partitioner}"\n', COORDINATORS, WORKERS)
     local.run("up", "--detach", "--wait")
+    (local.dir / "backup.key").write_text("the key of a fixture, which is no secret\n")
+    local.call("PUT", "/cluster/keyspaces/default", {"quota": "3GiB"})
+    local.call("PUT", "/cluster/keyspaces/empty", {"quota": "5MiB", "min_revision": 1000})
     waiter = grant(local)
     rounds = [write(local, 0, waiter)]
+    back_up(local)
     split(local, 1)
     rounds.append(write(local, 1, waiter))
     local.run("down")
     local.run("up", "--detach", "--wait")
     rounds.append(write(local, 2, waiter))
+    etcdctl(local, "compact", str(rounds[1]["keyspace"]["revision"]))
+    back_up(local)
     kill(local, WORKERS[:1])
     rounds.append(write(local, 3, waiter))
     split(local, 2)
@@ -209,14 +248,18 @@ def record_data(local, out, partitioner):
     consul = [read_consul(local, dc) for dc in DATACENTERS]
     local.call("POST", "/auth/tokens", {"name": "reader", "rights": [{"table": "*", "can": ["read"]}]})
     (out / "backup").write_bytes(local.call("GET", "/backup")[0])
+    keyspaces = local.get("/cluster/keyspaces")["keyspaces"]
+    schedule = back_up(local)
+    assert schedule["last_good"]["to"].endswith(".02"), schedule
     kill(local, COORDINATORS + WORKERS)
     assert all(any(local.dir.glob(f"data/worker-{port}/data/*.blob")) for port in WORKERS)
 
     remembered = {"ended_at": int(time.time()) + 1, "waiter": waiter, "rounds": rounds, "consul": consul}
+    remembered |= {"keyspaces": keyspaces, "schedule": schedule}
     (out / "rounds.json").write_text(json.dumps(remembered, indent=1) + "\n")
     (out / "cells.json").write_text(json.dumps(cells, separators=(",", ":")).replace('{"row"', '\n{"row"') + "\n")
     with tarfile.open(out / "cluster.tar.gz", "w:gz") as archive:
-        for name in ["cluster.toml", "data"]:
+        for name in ["cluster.toml", "data", "backups", "backup.key"]:
             archive.add(local.dir / name, name, filter=kept)
 
 

@@ -11,7 +11,7 @@ use raft_store::{Options, Store};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{check_cells, unpack};
+use super::recorded::{check_cells, unpack};
 use crate::{
     cli::down::Local,
     harness::{Http, decided, free_port, spawn_quoring},

@@ -12,7 +12,12 @@ use std::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{LARGE, check_cells, check_gains, consul::Datacenter, fixture, recorded_cells, rows_of, unpack};
+use super::{
+    consul::Datacenter,
+    keyspace::{self, Listing},
+    recorded::{LARGE, check_cells, check_gains, extract, fixture, recorded_cells, rows_of, unpack},
+    schedule,
+};
 use crate::{
     cli::down::Local,
     harness::{
@@ -36,12 +41,18 @@ struct Record {
     rounds: [Round; 5],
     #[serde(default)]
     consul: Vec<Datacenter>,
+    /// The answer of `/cluster/keyspaces`.
+    #[serde(default)]
+    keyspaces: Vec<Value>,
+    /// The answer of `/backups/schedule`.
+    schedule: Option<Value>,
 }
 
 #[derive(Deserialize)]
 struct Round {
     transaction: Transaction,
     slot: Option<Slot>,
+    keyspace: Option<Listing>,
     lease: String,
     /// The rows of the table `owned` whose cells the lease owns.
     owned: [String; 4],
@@ -113,6 +124,36 @@ async fn the_backup_of_version_10_under_folders_is_restored() {
     restore_backup("e94dada/folders", "folders").await;
 }
 
+#[tokio::test]
+async fn the_directories_of_version_12_open_unchanged() {
+    open_directories("40ae372").await;
+}
+
+#[tokio::test]
+async fn the_backup_of_version_12_is_restored() {
+    restore_backup("40ae372", "xxh3").await;
+}
+
+#[tokio::test]
+async fn the_chain_of_version_12_is_restored() {
+    restore_chain("40ae372", "xxh3").await;
+}
+
+#[tokio::test]
+async fn the_directories_of_version_12_under_folders_open_unchanged() {
+    open_directories("40ae372/folders").await;
+}
+
+#[tokio::test]
+async fn the_backup_of_version_12_under_folders_is_restored() {
+    restore_backup("40ae372/folders", "folders").await;
+}
+
+#[tokio::test]
+async fn the_chain_of_version_12_under_folders_is_restored() {
+    restore_chain("40ae372/folders", "folders").await;
+}
+
 async fn open_directories(release: &str) {
     let (record, local) = (Record::read(release), unpack(release).await);
     for port in &local.ports[3..] {
@@ -124,17 +165,39 @@ async fn open_directories(release: &str) {
     let node = Http::at(local.ports[3]);
     assert_eq!(decided(node.get("/cluster")).await.json()["shards"].as_array().unwrap().len(), 4);
     record.check_watches(node).await;
+    let listings: Vec<_> = record.rounds.iter().filter_map(|round| round.keyspace.as_ref()).collect();
+    if !record.keyspaces.is_empty() {
+        keyspace::check_history(node, &listings).await;
+    }
     record.check_data(node).await;
+    if let Some(recorded) = &record.schedule {
+        schedule::check_continued(&local, recorded).await;
+    }
     local.down().await;
 }
 
 async fn restore_backup(release: &str, partitioner: &'static str) {
-    let (record, local) = (Record::read(release), Local::new("remembered-backup", 1, 1).await);
+    let local = Local::new("remembered-backup", 1, 1).await;
+    restore(release, partitioner, &local, &[fixture(release, "backup").to_str().unwrap()]).await;
+}
+
+/// Restores the last of a schedule's encrypted backups: a full one, and two incremental ones.
+async fn restore_chain(release: &str, partitioner: &'static str) {
+    let local = Local::new("remembered-chain", 1, 1).await;
+    extract(release, local.dir.path(), &["backups", "backup.key"]);
+    restore(release, partitioner, &local, &["backups", "--at", "now", "--key-file", "backup.key"]).await;
+}
+
+async fn restore(release: &str, partitioner: &'static str, local: &Local, source: &[&str]) {
+    let record = Record::read(release);
     let spec = Spec { partitioner, settings: "consul_datacenters = ['dc1', 'east']", ..Spec::one() };
     fs::write(local.dir.path().join("cluster.toml"), spec.toml(&local.ports[..1], &local.ports[1..], &[]))
         .unwrap();
-    record.run_at_its_end(&local, &["restore", fixture(release, "backup").to_str().unwrap()]).await;
+    record.run_at_its_end(local, &[&["restore"], source].concat()).await;
     let node = Http::at(local.ports[1]);
+    if let Some(recorded) = &record.schedule {
+        schedule::check_restored(node, recorded).await;
+    }
     // A backup has no change log, and a watcher must learn that.
     for round in &record.rounds {
         assert_eq!(by_row(&Stream::since(node, WATCH, &round.position).await), ["reset"]);
@@ -168,6 +231,12 @@ impl Record {
         }
         for datacenter in &self.consul {
             datacenter.check(node).await;
+        }
+        for recorded in &self.keyspaces {
+            keyspace::check_status(node, recorded).await;
+        }
+        if let Some(listing) = &self.rounds.last().unwrap().keyspace {
+            listing.check_present(node).await;
         }
         self.check_folder(node).await;
         for Large { row, bytes, crc32 } in self.rounds.iter().flat_map(|round| &round.large) {

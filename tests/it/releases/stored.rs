@@ -1,6 +1,6 @@
 //! The directories and the backup of the release with cluster version 3 open as they are.
 
-use super::{check_cells, check_gains, fixture, unpack};
+use super::recorded::{check_cells, check_gains, fixture, unpack};
 use crate::{
     cli::down::Local,
     harness::{Http, decided},

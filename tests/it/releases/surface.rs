@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs, process::Command};
 
 use quoring::runtime::metrics::METRICS;
 
-use super::fixture;
+use super::recorded::fixture;
 use crate::{cli::down::Local, harness::QUORING};
 
 #[tokio::test]
