@@ -85,21 +85,23 @@ class Reports(unittest.TestCase):
 
 
 class Packages(unittest.TestCase):
-    def ask(self, script, *present):
+    def ask(self, command, *present):
         """Runs a command on a system that has only these programs, and no way to install others."""
         path = Path(self.enterContext(tempfile.TemporaryDirectory()))
         for name in "bash", "cargo", "cut", "dirname", "grep", "id", "sort", "uname":
             (path / name).symlink_to(shutil.which(name))
         for name in present:
             (path / name).symlink_to(shutil.which("true"))
-        ended = run(CI / script, PATH=str(path))
+        script, *arguments = command.split()
+        ended = run(CI / script, *arguments, PATH=str(path))
         self.assertEqual(ended.returncode, 1)
         [line] = [line for line in ended.stderr.splitlines() if "apt-get" in line]
         return set(line.partition("--no-install-recommends")[2].split()) - {"libclang-dev"}
 
     def test_each_command_asks_once_and_only_for_what_it_needs(self):
         self.assertEqual(self.ask("up"), {"g++"})
-        self.assertEqual(self.ask("test"), {"g++", "python3-venv", "curl", "jq", "openssl"})
+        self.assertEqual(self.ask("test"), {"g++", "python3", "curl", "jq"})
+        self.assertEqual(self.ask("test full"), {"g++", "python3-venv", "curl", "jq", "openssl"})
         self.assertEqual(self.ask("test", "cc", "c++", "python3", "curl", "openssl"), {"jq"})
 
     def test_an_old_compiler_is_refused_before_anything_is_built(self):
@@ -110,6 +112,13 @@ class Packages(unittest.TestCase):
         self.assertEqual(ended.returncode, 1)
         self.assertIn("found 1.65.0", ended.stderr)
         self.assertFalse((path / "cache").exists())
+
+
+class ShortTier(unittest.TestCase):
+    def test_it_compiles_neither_the_server_nor_rocksdb(self):
+        options = "--locked", "--prefix=none", f"--manifest-path={CI.parent}/crates/short-tests/Cargo.toml"
+        crates = {line.split(" ")[0] for line in run("cargo", "tree", *options).stdout.splitlines()}
+        self.assertEqual(crates & {"quoring", "quoring-client", "rocksdb", "openraft"}, {"quoring-client"})
 
 
 class Wrapper(unittest.TestCase):
