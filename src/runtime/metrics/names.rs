@@ -1,4 +1,4 @@
-//! The table of all metrics. `tests/tidy` compares it with `docs/operations/monitoring.md`.
+//! The table of all metrics. `tests/tidy` compares it with `docs/reference/metrics.md`.
 
 /// The type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
