@@ -6,7 +6,7 @@
 
 use std::process::Command;
 
-use crate::harness::{Cluster, HEAL, Spec, eventually};
+use crate::harness::{Cluster, HEAL, Spec, eventually, plain_curl};
 
 /// The pages with examples, as path and text. Their examples run in this order, on one cluster.
 const PAGES: [(&str, &str); 2] = [
@@ -152,7 +152,12 @@ async fn check_page(port: u16, page: &str, examples: Vec<Example>) {
     let node = format!("http://127.0.0.1:{port}");
     for Example { line, script, expected } in examples {
         let run = async || {
-            let run = Command::new("sh").args(["-eu", "-c", &script]).env("NODE", &node).output().unwrap();
+            let run = Command::new("sh")
+                .args(["-eu", "-c", &script])
+                .env("NODE", &node)
+                .envs(plain_curl())
+                .output()
+                .unwrap();
             let why = compare(&expected, &String::from_utf8_lossy(&run.stdout));
             why.map_err(|why| format!("{page}:{line}: {why}\n{}", String::from_utf8_lossy(&run.stderr)))
         };

@@ -10,7 +10,7 @@ use tokio::process::Command;
 
 use crate::{
     examples::{Example, examples},
-    harness::{Cluster, Fate, Proxy, Spec, free_port},
+    harness::{Cluster, Fate, Proxy, Spec, free_port, plain_curl},
 };
 
 const DOCUMENT: &str = include_str!("../../docs/guide/recipes.md");
@@ -47,7 +47,8 @@ async fn the_recipes_hold_under_contention_and_lost_answers() {
         let nodes = if script.contains("register") { down } else { String::new() } + &proxy.url;
         let script = blocks("sh recipe") + &script;
         let ran = Command::new("timeout")
-            .envs([("NODE", &*nodes), ("no_proxy", "*")])
+            .env("NODE", nodes)
+            .envs(plain_curl())
             .current_dir(cluster.dir.path())
             .stdin(Stdio::null())
             .kill_on_drop(true)

@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 use serde_json::{Value, json};
 
 use super::down::Local;
-use crate::harness::{Output, Spec, quoring_with_stdin};
+use crate::harness::{Output, Spec, plain_curl, quoring_with_stdin};
 
 #[tokio::test]
 async fn a_cluster_with_auth_from_its_first_token_to_a_lost_one() {
@@ -68,7 +68,12 @@ async fn a_cluster_with_auth_from_its_first_token_to_a_lost_one() {
     run("auth disable", &recovered).await.exits(0);
     assert_eq!(run("get eu-1", "").await.exits(0).stdout, "hello");
     let url = format!("https://127.0.0.1:{}/readyz", ports[0]);
-    let curl = Command::new("curl").args(["--cacert", "tls/ca.pem", &url]).current_dir(dir).output().unwrap();
+    let curl = Command::new("curl")
+        .envs(plain_curl())
+        .args(["--cacert", "tls/ca.pem", &url])
+        .current_dir(dir)
+        .output()
+        .unwrap();
     assert!(String::from_utf8_lossy(&curl.stdout).contains("run quoring auth enable"), "{curl:?}");
     local.down().await;
 }

@@ -8,12 +8,19 @@ use tokio::process::Command;
 
 use super::down::Local;
 use crate::harness::{
-    Cluster, HEAL, Http, Process, Spec, Workdir, eventually, free_port, quoring, set_authority,
+    Cluster, HEAL, Http, Process, Spec, Workdir, eventually, free_port, plain_curl, quoring, set_authority,
 };
 
 /// Runs the real curl, and returns its standard output.
 async fn curl(dir: &Path, args: &[&str]) -> String {
-    let output = Command::new("curl").args(["-sS"]).args(args).current_dir(dir).output().await.unwrap();
+    let output = Command::new("curl")
+        .envs(plain_curl())
+        .args(["-sS"])
+        .args(args)
+        .current_dir(dir)
+        .output()
+        .await
+        .unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     format!("{}{errors}", String::from_utf8_lossy(&output.stdout))
 }

@@ -10,7 +10,7 @@ use tokio::process::Command;
 use super::down::Local;
 use crate::{
     examples::fits,
-    harness::{HEAL, Output, QUORING, eventually, finish},
+    harness::{HEAL, Output, QUORING, eventually, finish, plain_curl},
 };
 
 const SAMPLE_PORTS: [&str; 6] = ["7001", "7002", "7003", "8001", "8002", "8003"];
@@ -31,7 +31,7 @@ async fn shell(local: &Local, line: &str) -> Output {
     let path = format!("{}:{}", Path::new(QUORING).parent().unwrap().display(), env::var("PATH").unwrap());
     let mut command = Command::new("sh");
     command.args(["-c", line]).current_dir(local.dir.path()).env_clear().env("PATH", path);
-    command.env("QUORING_SERVER", format!("127.0.0.1:{}", local.ports[0]));
+    command.env("QUORING_SERVER", format!("127.0.0.1:{}", local.ports[0])).envs(plain_curl());
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     finish(command.kill_on_drop(true).spawn().unwrap(), b"").await
 }

@@ -55,7 +55,7 @@ pub(crate) use self::{
     node::{Node, Role},
     ports::{free_port, host_of},
     preload::with_slow_names,
-    process::{Process, own_memory},
+    process::{Process, own_memory, plain_curl},
     prometheus::Prometheus,
     proxy::{Fate, Proxy},
     raw::Raw,

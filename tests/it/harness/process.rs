@@ -12,7 +12,7 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{QUORING, eventually};
+use super::{QUORING, ROOT, eventually};
 
 /// A child process, running or ended. It is killed when dropped; if the tests themselves are killed, the
 /// kernel kills it.
@@ -126,14 +126,22 @@ fn memory(pid: u32, field: &str) -> u64 {
 
 /// Removes the tester's environment variables that would change what a process does.
 pub(super) fn clean(command: &mut Command) {
-    command.env_remove("RUST_LOG").env_remove("QUORING_SERVER").env_remove("QUORING_TOKEN");
-    let is_setting =
-        |name: &str| name.starts_with("OTEL_") || name.starts_with("AWS_") || name.ends_with("_PROXY");
+    command.env_remove("RUST_LOG");
+    let is_setting = |name: &str| {
+        let has_prefix = ["QUORING_", "OTEL_", "AWS_"].iter().any(|prefix| name.starts_with(prefix));
+        // The scripts that start outside programs keep those in the cache.
+        (has_prefix && name != "QUORING_CACHE") || name.ends_with("_PROXY")
+    };
     for (name, _) in
         std::env::vars_os().filter(|(name, _)| is_setting(&name.to_string_lossy().to_uppercase()))
     {
         command.env_remove(name);
     }
+}
+
+/// Returns the variable that keeps curl from using the tester's proxy and `~/.curlrc`.
+pub(crate) fn plain_curl() -> [(&'static str, String); 1] {
+    [("CURL_HOME", format!("{ROOT}/tests/it/harness"))]
 }
 
 type Job = (Command, mpsc::Sender<io::Result<Child>>);
