@@ -21,6 +21,12 @@ DOCS = ROOT / "docs"
 CODE_OR_LINK = re.compile(r"(`+).*?\1|\]\((?P<path>[^\s:#)/][^\s:#)]*)(?=[#)])", re.DOTALL)
 LIST_MARKER = re.compile(r"(?:[-*]|\d+\.) +")
 
+# This splits a query into words, because Lunr's own syntax finds nothing for `--keep` or `/workers`. It also lowers the
+# scores of the contributors' pages, which would otherwise hide the users' pages on the same subject.
+SEARCH = """index.query((terms) => terms.term(lunr.tokenizer(query).map(lunr.trimmer)))
+    .map(({ ref, score }) => ({ ref, score: /^(internals|source)[/]/.test(ref) ? score / 3 : score }))
+    .sort((a, b) => b.score - a.score)"""
+
 
 def site_path(path: Path) -> str:
     """Returns the name by which MkDocs knows a file or folder of the repository."""
@@ -122,7 +128,6 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
 
 
 def on_post_build(config: MkDocsConfig) -> None:
-    """Makes the search split a query into words. Lunr's own query syntax finds nothing for `--keep` or `/workers`."""
+    """Replaces the query in the search of MkDocs."""
     worker = Path(config.site_dir, "search/worker.js")
-    by_words = "index.query((terms) => terms.term(lunr.tokenizer(query).map(lunr.trimmer)))"
-    worker.write_text(worker.read_text("utf-8").replace("index.search(query)", by_words), "utf-8")
+    worker.write_text(worker.read_text("utf-8").replace("index.search(query)", SEARCH), "utf-8")
