@@ -102,6 +102,7 @@ class Packages(unittest.TestCase):
         self.assertEqual(self.ask("up"), {"g++"})
         self.assertEqual(self.ask("test"), {"g++", "python3", "curl", "jq"})
         self.assertEqual(self.ask("test full"), {"g++", "python3-venv", "curl", "jq", "openssl"})
+        self.assertEqual(self.ask("run"), self.ask("test full") | self.ask("test lint"))
         self.assertEqual(self.ask("test", "cc", "c++", "python3", "curl", "openssl"), {"jq"})
 
     def test_an_old_compiler_is_refused_before_anything_is_built(self):
