@@ -2,7 +2,7 @@
 export type Key = string | readonly [table: string, row: string, column: string];
 /** Text is stored as UTF-8. */
 export type Value = string | ArrayBuffer | ArrayBufferView | JsonValue;
-/** Milliseconds, or an integer with a unit, such as `"500ms"`, `"10s"`, `"5m"`, `"2h"` or `"7d"`. */
+/** Milliseconds, or an integer with a unit, such as `"500ms"`, `"10s"`, `"5m"`, `"2h"`, `"7d"` or `"2w"`. */
 export type Duration = number | string;
 /** Versions, fencing tokens and sums have 64 bits, so calls return a `bigint`. They also take a safe `number`. */
 export type Integer = bigint | number;

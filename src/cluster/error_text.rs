@@ -73,6 +73,22 @@ impl Contention {
     }
 }
 
+const FORGOTTEN: &str = "the shard no longer knows the outcome of this write, and has not applied it now; read \
+                         the data before you send the write with another Idempotency-Key";
+
+/// Returns the error for a write whose idempotency record may be gone. No retry can mend it.
+pub(crate) fn forgotten() -> Error {
+    Error::Unknown(FORGOTTEN.into())
+}
+
+pub(crate) fn is_forgotten(error: &Error) -> bool {
+    matches!(error, Error::Unknown(why) if why == FORGOTTEN)
+}
+
+/// The error of a job whose backup was good once.
+pub(crate) const BACKUP_LOST: &str =
+    "it can no longer be restored, because it or a base was deleted or damaged";
+
 /// The groups that a single point of failure would stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AtRisk {

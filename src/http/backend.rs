@@ -10,7 +10,7 @@ use futures_util::{
 };
 use quoring_api::{
     changes::Scope,
-    command::{Command, Import, Query, Reply},
+    command::{Command, Import, Query, Reply, Timestamp},
     error::Error,
     format::ClusterVersion,
     ids::{ClusterId, Epoch, GroupId, KeyRange},
@@ -102,6 +102,11 @@ impl Backend {
     pub(crate) fn in_session(&self, frontier: Frontier, promise: Option<Promise>) -> Self {
         let session = Session::new(self.link.clone(), frontier, promise);
         Self { link: self.link.clone(), session: Some(Arc::new(session)), owner: None }
+    }
+
+    /// Returns the backend of a write with this birth.
+    pub(crate) fn with_birth(&self, birth: Timestamp) -> Self {
+        self.router().map_or_else(|| self.clone(), |router| Self::new(Link::Router(router.with_birth(birth))))
     }
 
     /// Returns the backend for work that is not the request's own.

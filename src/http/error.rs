@@ -12,7 +12,7 @@ use quoring_api::{
 };
 use serde::Serialize;
 
-use crate::runtime::trace::RequestId;
+use crate::{cluster::error_text::is_forgotten, runtime::trace::RequestId};
 
 /// The kinds of problem that a client may meet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +42,7 @@ pub(crate) enum Kind {
     NotImplemented,
     Unavailable,
     Unknown,
+    Forgotten,
     DiskFull,
     OverQuota,
 }
@@ -59,7 +60,7 @@ pub(crate) struct ProblemType {
 
 impl Kind {
     /// Every kind, in the order of the statuses.
-    pub(crate) const ALL: [Kind; 27] = [
+    pub(crate) const ALL: [Kind; 28] = [
         Kind::Invalid,
         Kind::Unauthorized,
         Kind::Forbidden,
@@ -85,6 +86,7 @@ impl Kind {
         Kind::NotImplemented,
         Kind::Unavailable,
         Kind::Unknown,
+        Kind::Forgotten,
         Kind::DiskFull,
         Kind::OverQuota,
     ];
@@ -148,6 +150,14 @@ impl Kind {
                 title: "No reply in time; the request may have been applied",
                 outcome: Outcome::Unknown,
                 retry_after: false,
+            },
+            Kind::Forgotten => ProblemType {
+                outcome: Outcome::Unknown,
+                ..none(
+                    StatusCode::GATEWAY_TIMEOUT,
+                    "forgotten",
+                    "The outcome of the first attempt is forgotten",
+                )
             },
             Kind::DiskFull => none(StatusCode::INSUFFICIENT_STORAGE, "no-room", "Insufficient disk space"),
             Kind::OverQuota => none(StatusCode::INSUFFICIENT_STORAGE, "over-quota", "Quota exceeded"),
@@ -307,6 +317,7 @@ impl From<Error> for Problem {
         let kind = match &error {
             Error::NotLeader { .. } | Error::WrongShard { .. } | Error::Unavailable(_) => Kind::Unavailable,
             Error::Busy(_) => Kind::Busy,
+            error if is_forgotten(error) => Kind::Forgotten,
             Error::Unknown(_) => Kind::Unknown,
             Error::Invalid(_) => Kind::Invalid,
             Error::Refused(_) => Kind::Refused,
@@ -325,7 +336,7 @@ mod tests {
     use quoring_api::ids::Epoch;
 
     /// The contract, row by row: kind, status, outcome, whether there is a `Retry-After`.
-    const CONTRACT: [(Kind, u16, Outcome, bool); 27] = [
+    const CONTRACT: [(Kind, u16, Outcome, bool); 28] = [
         (Kind::Invalid, 400, Outcome::None, false),
         (Kind::Unauthorized, 401, Outcome::None, false),
         (Kind::Forbidden, 403, Outcome::None, false),
@@ -351,6 +362,7 @@ mod tests {
         (Kind::NotImplemented, 501, Outcome::None, false),
         (Kind::Unavailable, 503, Outcome::None, true),
         (Kind::Unknown, 504, Outcome::Unknown, false),
+        (Kind::Forgotten, 504, Outcome::Unknown, false),
         (Kind::DiskFull, 507, Outcome::None, false),
         (Kind::OverQuota, 507, Outcome::None, false),
     ];

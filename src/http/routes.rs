@@ -59,9 +59,9 @@ use crate::cluster::diagnosis::history::History;
 type Issued = WithSecret<'static, IssuedToken>;
 
 const READ: &[Param] = &[Consistency, MaxStale, Wait, IfMatch, IfNoneMatch];
-const WRITE: &[Param] = &[Ttl, ExpiresAt, Lease, IfMatch, IfNoneMatch, IdempotencyKey, Slot];
-const UPDATE: &[Param] = &[NewTtl, Op, Min, Max, Lease, IfMatch, IfNoneMatch, IdempotencyKey, Slot];
-const REMOVE: &[Param] = &[IfMatch, IfNoneMatch, IdempotencyKey, Slot];
+const WRITE: &[Param] = &[Ttl, ExpiresAt, Lease, IfMatch, IfNoneMatch, IdempotencyKey, Birth, Slot];
+const UPDATE: &[Param] = &[NewTtl, Op, Min, Max, Lease, IfMatch, IfNoneMatch, IdempotencyKey, Birth, Slot];
+const REMOVE: &[Param] = &[IfMatch, IfNoneMatch, IdempotencyKey, Birth, Slot];
 const KEYS: &[Param] =
     &[Prefix, From, To, Order, Reverse, Delimiter, Count, Limit, Cursor, KeyValues, Consistency, MaxStale];
 const ROWS: &[Param] =
@@ -102,17 +102,17 @@ pub(super) static ROUTES: &[Route] = &[
         op(Get, "Read a row, or a page of its columns", run!(rows::get), Rows(Read), Reads)
             .with(ROW, Nothing, Shows(of::<RowWithColumns>), &[200, 404, 413]),
         op(Patch, "Change columns of a row in one atomic write", run!(rows::patch), Rows(Write), Changes)
-            .with(&[Ttl, IdempotencyKey], Json(of::<shapes::Changes>), Shows(of::<shapes::Written>), &[200]),
+            .with(&[Ttl, IdempotencyKey, Birth], Json(of::<shapes::Changes>), Shows(of::<shapes::Written>), &[200]),
         op(Delete, "Remove a row in one atomic write", run!(rows::delete), Rows(Write), Changes)
-            .with(&[IdempotencyKey], Nothing, Text, &[200, 404, 413]),
+            .with(&[IdempotencyKey, Birth], Nothing, Text, &[200, 404, 413]),
     ]),
     data("/batch", Tag::Batches, About::Nothing, &[
         op(Post, "Execute a batch of operations", run!(batch::post), PerItem, ChangesAsParsed)
-            .with(&[IdempotencyKey], Json(of::<shapes::Operations>), Shows(of::<shapes::Results>), &[200]),
+            .with(&[IdempotencyKey, Birth], Json(of::<shapes::Operations>), Shows(of::<shapes::Results>), &[200]),
     ]),
     data("/txn", Tag::Batches, About::Nothing, &[
         op(Post, "Execute a transaction", run!(txn::post), PerItem, ChangesAsParsed)
-            .with(&[IdempotencyKey], Json(of::<shapes::Transaction>), Shows(of::<shapes::Applied>), &[200, 412]),
+            .with(&[IdempotencyKey, Birth], Json(of::<shapes::Transaction>), Shows(of::<shapes::Applied>), &[200, 412]),
     ]),
     data("/message", Tag::Keys, About::Nothing, &[
         op(Post, "Read or write a key with a message", run!(message::post), PerItem, ChangesAsParsed)
@@ -142,15 +142,15 @@ pub(super) static ROUTES: &[Route] = &[
         op(Get, "List the caller's leases", run!(leases::list), Needs::Token, Reads)
             .with(&[Limit, Cursor], Nothing, Shows(of::<leased::LeasePage>), &[200]),
         op(Post, "Grant a lease", run!(leases::grant), Rows(Write), Changes)
-            .with(&[LeaseTtl, IdempotencyKey], Nothing, Begun(of::<leased::NewLease>), &[201]),
+            .with(&[LeaseTtl, IdempotencyKey, Birth], Nothing, Begun(of::<leased::NewLease>), &[201]),
     ]),
     data("/leases/{id}", Tag::Leases, About::Lease, &[
         op(Get, "Show a lease, and its cells and locks", run!(leases::show), Needs::Token, Reads)
             .with(&[Limit, Cursor], Nothing, Shows(of::<leased::ShownLease>), &[200, 404]),
         op(Patch, "Renew a lease", run!(leases::renew), Needs::Renewal, Changes)
-            .with(&[LeaseTtl, IdempotencyKey], Nothing, Text, &[200, 404]),
+            .with(&[LeaseTtl, IdempotencyKey, Birth], Nothing, Text, &[200, 404]),
         op(Delete, "End a lease, and remove its cells", run!(leases::revoke), Needs::SomeWrite, Changes)
-            .with(&[IdempotencyKey], Nothing, Text, &[200, 202, 404]),
+            .with(&[IdempotencyKey, Birth], Nothing, Text, &[200, 202, 404]),
     ]),
     data("/locks", Tag::Leases, About::Lock, &[
         op(Get, "List the locks that are held", run!(locks::list), Locks(List), Reads)
@@ -160,9 +160,9 @@ pub(super) static ROUTES: &[Route] = &[
         op(Get, "Show the holder of a lock", run!(locks::get), Locks(Read), Reads)
             .with(&[Wait, IfMatch, IfNoneMatch], Nothing, Tagged(of::<leased::Lock>), &[200, 304, 404, 412]),
         op(Put, "Take a lock, or wait for it", run!(locks::put), Locks(Write), Changes)
-            .with(&[Contender, Wait, IdempotencyKey], BodyRule::Text, Shows(of::<shapes::LockAnswer>), &[200, 202, 423]),
+            .with(&[Contender, Wait, IdempotencyKey, Birth], BodyRule::Text, Shows(of::<shapes::LockAnswer>), &[200, 202, 423]),
         op(Delete, "Release a lock, or leave its queue", run!(locks::delete), Locks(Write), Changes)
-            .with(&[Lease, LockToken, IdempotencyKey], Nothing, Text, &[200, 404]),
+            .with(&[Lease, LockToken, IdempotencyKey, Birth], Nothing, Text, &[200, 404]),
     ]),
     control("/ping", Tag::Cluster, About::Pinger, &[
         op(Get, "Register a worker at the caller's address", run!(cluster::ping), Join, Changes)

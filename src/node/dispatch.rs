@@ -35,7 +35,7 @@ use crate::{
             backup::{EndHolds, Mark, ReadPin, ReleasePins, RenewPins, TryDestination},
             coordinator::{Admit, GetBootstrapState, RequestPromise},
             load::{ReadCounters, SampleRequests},
-            merge::{FillTarget, FreezeSource, StartTarget, WeighSource},
+            merge::{FillTarget, FreezeSource, FreezeWithFloor, StartTarget, WeighSource},
             monitoring::{AddEvents, ListEvents, ReadDebugReport, ReadHistory, ReadReport},
             names::ReadIndexes,
             node::{
@@ -233,7 +233,8 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         WeighSource(WeighSource(source)) => merges::measure(node, source, deadline).await,
         StartTarget(order) => merges::start(&roles.require_worker()?.node, order).await,
         FillTarget(order) => merges::fill(node, order, deadline).await,
-        FreezeSource(order) => merges::freeze(node, order, deadline).await,
+        FreezeSource(order) => merges::freeze_without_floor(node, order, deadline).await,
+        FreezeWithFloor(order) => merges::freeze(node, order.0, deadline).await,
 
         WithOptions<Inspect>(_) => survivor::inspect(node).await,
         Reach(Reach(others)) => Ok(survivor::reach(node, others, deadline).await),

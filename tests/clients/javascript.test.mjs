@@ -20,6 +20,7 @@ test("bad input is refused before anything is sent", async () => {
     [/ttl must be milliseconds/, () => db.put("k", "v", { ttl: "10" })],
     [/ttl must be from 1000/, () => db.lock("l", { ttl: 10 })],
     [/not 604800000 ms/, () => db.lock("l", { ttl: "7d" })],
+    [/not 1209600000 ms/, () => db.lock("l", { ttl: "2w" })],
     [/a patch must be an object/, () => db.merge("k", [{ op: "add" }])],
     [/no option op/, () => db.txn({ op: "put", key: "k" })],
     [/1025 bytes/, () => db.get("k".repeat(1025))],
@@ -39,6 +40,7 @@ test("bad input is refused before anything is sent", async () => {
 test("a signal says whether a write was under way", async () => {
   const controller = new AbortController();
   function abortAfterSending(url, init) {
+    if (url.endsWith("/healthz")) return fetch(url, init);
     return fetch(url, init).then(() => {
       controller.abort(new Error("stop"));
       throw controller.signal.reason;

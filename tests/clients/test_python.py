@@ -192,7 +192,7 @@ class Python(ClientsTest):
             mode = "swallow"
 
             def forward(self, request, client):
-                if self.mode == "pass":
+                if self.mode == "pass" or request.method == "GET":
                     return super().forward(request, client)
                 if self.mode == "refuse":
                     problem = b'{"type": "urn:quoring:problem:unavailable", "outcome": "none"}'

@@ -67,7 +67,7 @@ class Slots(ClientsTest):
             self.assertEqual(client("add", key=["slots", client.name, "n"], by="1"), "1")
             headers = proxy.requests[-1].headers
             self.assertRegex(headers["quoring-slot"], r"^[0-9a-f]{32}:6$")
-            self.assertRegex(headers["idempotency-key"], f"^slot:{headers['quoring-slot']}:[0-9a-f-]+$")
+            self.assertRegex(headers["idempotency-key"], f"^slot:{headers['quoring-slot']}:[0-9a-f-]+;birth=[0-9]+$")
             name = headers["quoring-slot"][:32]
             self.assertEqual(slots_at(proxy), [(name, number) for number in range(1, 7)])
 
@@ -118,6 +118,7 @@ class Slots(ClientsTest):
             ((name, _),) = slots_at(proxy)
             client("add", key=key, by="1", idempotency_key=f"slot:{name}:2:clone")
             self.assertEqual(client("add", key=key, by="1"), "3")
+            self.assertIn(";birth=", proxy.requests[-1].headers["idempotency-key"])
 
         self.each(write)
 

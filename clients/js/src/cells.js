@@ -5,7 +5,7 @@ import { garbled, jsonOf } from "./connection.js";
 import { Conflict, QuoringError, Refused, TooLarge } from "./errors.js";
 import { versionIn } from "./failures.js";
 import { ops } from "./ops.js";
-import { keyIn, randomKey, slotHeaders } from "./slots.js";
+import { keyIn, slotHeaders } from "./slots.js";
 import { jsonRequest, MAX_BATCH_OPERATIONS, ofLease, outcomesOfBatch, txn } from "./transactions.js";
 import { columnsOf, Entry, Result, valueMembers } from "./values.js";
 import { View } from "./view.js";
@@ -68,9 +68,12 @@ export async function get(view, key, signal) {
 
 /**
  * Applies one operation. Returns `null` if it needs a cell that is missing.
- * @type {(view: View, operation: Operation, options: WriteOptions) => Promise<Result | null>}
+ * @param {View} view
+ * @param {Operation} operation
+ * @param {WriteOptions} options
+ * @returns {Promise<Result | null>}
  */
-export async function write(view, operation, options) {
+export async function write(view, operation, options, wantsSlot = true) {
   const { kind, key, operand, contentType, version } = operation;
   const hasLease = "lease" in operation.options;
   checks.size(operand, view.connection.maxValue);
@@ -88,7 +91,7 @@ export async function write(view, operation, options) {
   else if (version) headers["If-Match"] = `"${version}"`;
   const request = { method, path: checks.pathOf(key), query, headers, body: operand, hasLease };
   const { connection } = view;
-  const slot = options.idempotencyKey === undefined ? connection.slots.take() : null;
+  const slot = wantsSlot && options.idempotencyKey === undefined ? connection.slots.take() : null;
   const keyed = connection.keyed(request, options);
   if (slot) keyed.key = keyIn(slot, `${keyed.key}`);
   Object.assign(headers, slotHeaders(`${keyed.key}`));
@@ -102,7 +105,7 @@ export async function write(view, operation, options) {
     if (slot && error instanceof QuoringError && error.status === 422 && !error.mayHaveBeenApplied) {
       // A clone of this machine has used the slot's number. Nothing was applied.
       connection.slots.forget();
-      return write(view, operation, { ...options, idempotencyKey: randomKey() });
+      return write(view, operation, options, false);
     }
     // A signal's reason may be any error, such as the conflict of another call.
     const isRecorded = error instanceof Conflict || (error instanceof Refused && !hasLease);

@@ -5,6 +5,7 @@
 // next node says 503. The first attempt may still be applied, so the call throws `OutcomeUnknown`. Had the next node
 // said 412, the first attempt would get that answer, too, and the call would throw `Conflict`.
 
+import { birthIn, ClusterTime, KeptBirths, keyWith, TIME_PATIENCE_MS } from "./births.js";
 import * as checks from "./checks.js";
 import { QuoringError, Unavailable } from "./errors.js";
 import * as failures from "./failures.js";
@@ -29,6 +30,8 @@ import { decode, parse } from "./values.js";
  * @property {AbortSignal} [signal]
  * @property {boolean} [isWrite] Whether the caller must learn that the request may have been applied.
  * @property {string} [key] The idempotency key, without which a write is not repeated.
+ * @property {boolean} [hasOwnKey] Whether the client has made up the key.
+ * @property {string} [birth]
  * @property {boolean} [hasRandomKey] Whether a node can skip the round that detects a reused key.
  * @property {import("./positions.js").Place[]} [places] What a transaction names.
  * @property {boolean} [hasLease] Whether a 409 may say that a lease is full, which no shard records.
@@ -97,7 +100,7 @@ export async function bodyOf(response, maxBytes = MAX_ANSWER_BYTES) {
 /** @type {(answer: Answer, cause: string) => Error} The error for a node's success that has not arrived whole. */
 export function garbled(answer, cause) {
   const { error } = failures.ofForeign(cause, answer);
-  return answer.request?.isWrite ? failures.unknown(error, answer.request.key) : error;
+  return answer.doubt?.(error) ?? error;
 }
 
 /** @type {(answer: Answer) => any} */
@@ -119,6 +122,8 @@ export class Connection {
   /** @type {Map<string, import("./lock.js").HeldLock>} The locks whose functions run, by name. */
   locks = new Map();
   slots = new Slots();
+  #time = new ClusterTime();
+  #births = new KeptBirths();
   #closing = new Notifier();
   /** @type {string | undefined} */
   #cluster;
@@ -181,9 +186,11 @@ export class Connection {
 
   /**
    * Returns the error of a write in doubt. A repeat with its key is in doubt, too, until a shard decides it.
-   * @type {(cause: unknown, key: string | undefined) => QuoringError}
+   * @type {(cause: unknown, request: Request) => QuoringError}
    */
-  doubt(cause, key) {
+  doubt(cause, request) {
+    const { key } = request;
+    this.#births.keep(request);
     if (key && this.#doubted.push(key) > MAX_DOUBTED_KEYS) this.#doubted.shift();
     return failures.unknown(cause, key);
   }
@@ -217,16 +224,18 @@ export class Connection {
   keyed(request, { idempotencyKey: key, signal }) {
     request.key = key === undefined ? randomKey() : checks.header(key, "idempotencyKey");
     const isInDoubt = key !== undefined && this.#doubted.includes(key);
-    return Object.assign(request, { isWrite: true, isInDoubt, signal });
+    const birth = key === undefined ? undefined : birthIn(key);
+    return Object.assign(request, { isWrite: true, isInDoubt, signal, birth, hasOwnKey: key === undefined });
   }
 
   /** @type {(request: Request) => Promise<Record<string, string>>} */
-  async headersOf({ path, key, hasRandomKey, headers: own, signal }) {
+  async headersOf({ path, key, birth, hasRandomKey, headers: own, signal }) {
     /** @type {Record<string, string>} */
     const headers = { ...own, Prefer: hasRandomKey ? "handling=strict, random-key" : "handling=strict" };
     const authorization = await this.#token.header(signal);
     if (authorization) headers.Authorization = authorization;
     if (key) headers["Idempotency-Key"] = key;
+    if (birth) headers["Quoring-Birth"] = birth;
     // A proxy may decode this, and then take it for the structure of the path.
     if (path.includes("%2F")) headers["Quoring-Path"] = path;
     return headers;
@@ -262,10 +271,11 @@ export class Connection {
     const exchange = new Exchange(node, signal);
     const quietMs = request.isHint ? Infinity : Math.max(PROBE_DELAY_MS, Math.min(waitMs, this.heartbeatMs));
     exchange.expect(quietMs, Math.min(patienceMs + waitMs, deadline - sent));
+    /** @type {Answer} */
     let answer;
     try {
       const response = await exchange.begin(target, { method, headers, body });
-      answer = { status: response.status, headers: response.headers, body: await bodyOf(response), sent, request };
+      answer = { status: response.status, headers: response.headers, body: await bodyOf(response), sent };
     } catch (thrown) {
       const failure = failures.ofSilence(node.url, thrown, exchange.brokenBy);
       exchange.abort("it has failed");
@@ -276,7 +286,11 @@ export class Connection {
       exchange.end();
     }
     node.heardAt = now();
-    if (request.isWrite) this.slots.note(answer, SLOT_HEADER in headers);
+    if (answer.status >= 500) this.#time.note(answer.headers);
+    if (request.isWrite) {
+      answer.doubt = (cause) => this.doubt(cause, request);
+      this.slots.note(answer, SLOT_HEADER in headers);
+    }
     // Every answer of a node has an id, so a proxy's page is never taken for a value.
     const isSuccess = (answer.status < 300 || answer.status === 304) && answer.headers.has("Quoring-Request-Id");
     if (isSuccess || answer.status === 404 || answer.status === 412) this.#token.noteAccepted(sent);
@@ -334,17 +348,45 @@ export class Connection {
   }
 
   /** @type {(request: Request) => unknown} Returns what a request throws whose wait in a queue has ended. */
-  unsent({ signal, isInDoubt, key }) {
+  unsent(request) {
+    const { signal, isInDoubt } = request;
     const why = "the call was not sent, because the cluster has not served the calls ahead of it in time";
     const cause = signal?.aborted ? signal.reason : new Unavailable(why);
-    return isInDoubt ? this.doubt(cause, key) : cause;
+    return isInDoubt ? this.doubt(cause, request) : cause;
+  }
+
+  /**
+   * Returns whether an answer has come that no outage explains. That of an older node has no time. It fails if the node
+   * is down.
+   * @type {(node: Node, write: Request, patienceMs: number) => Promise<boolean>}
+   */
+  async #askForTime(node, { signal }, patienceMs) {
+    this.checkOpen(signal);
+    this.checkNode(node);
+    const exchange = new Exchange(node, signal);
+    exchange.expect(PROBE_DELAY_MS, patienceMs);
+    try {
+      const response = await exchange.begin("/healthz", {});
+      this.#time.note(response.headers);
+      const answer = { status: response.status, headers: response.headers, body: await bodyOf(response), sent: 0 };
+      node.heardAt = now();
+      return answer.status < 400 || !failures.isPassing(failures.ofAnswer(node.url, answer).error);
+    } catch (thrown) {
+      const failure = failures.ofSilence(node.url, thrown, exchange.brokenBy);
+      exchange.abort("it has failed");
+      this.checkOpen(signal);
+      if (!failure.isInDoubt) throw failure;
+      return false;
+    } finally {
+      exchange.end();
+    }
   }
 
   /** @type {(request: Request, began: number) => Promise<Answer>} */
   async #retry(request, began) {
-    const { isWrite = false, key, signal, waitsUntil, timeoutMs = this.timeoutMs, patienceMs } = request;
+    const { isWrite = false, signal, waitsUntil, timeoutMs = this.timeoutMs, patienceMs } = request;
     const deadline = Math.max(began, waitsUntil ?? 0) + timeoutMs;
-    const isRepeatable = !isWrite || key !== undefined;
+    const isRepeatable = !isWrite || request.key !== undefined;
     const limitMs = isRepeatable ? (patienceMs ?? timeoutMs / 2) : timeoutMs;
     const leader = this.#leaders?.find(this.nodes, request);
     let node = leader ?? this.firstNode();
@@ -352,17 +394,30 @@ export class Connection {
     let [schedule, reported] = [];
     /** @param {Failure} failure */
     const inDoubt = (failure) =>
-      Object.assign(failure, request.isInDoubt && { error: this.doubt(failure.error, key) });
+      Object.assign(failure, request.isInDoubt && { error: this.doubt(failure.error, request) });
     for (;;) {
       const sent = now();
       let failure;
       try {
+        if (request.key && !request.birth) {
+          if (!this.#time.isKnown()) {
+            const isAnswered = await this.#askForTime(node, request, Math.min(TIME_PATIENCE_MS, limitMs / 4));
+            // No retry mends a birth from a wrong clock, so the time is worth a second question.
+            if (!isAnswered && !schedule && now() + TIME_PATIENCE_MS < deadline) {
+              throw new Failure(new Unavailable(`${node.url} does not tell the time`), "rest", false);
+            }
+            this.#time.noteAsked();
+          }
+          request.birth = this.#births.get(request) ?? this.#time.birth();
+          if (request.hasOwnKey) request.key = keyWith(request.key, request.birth);
+        }
         const answer = await this.#attempt(node, request, deadline, limitMs);
+        this.#births.drop(request);
         if (schedule) this.#keepUsing(node);
         if (began >= this.#discoveryAt) await this.discover(node, deadline);
         return answer;
       } catch (thrown) {
-        if (!(thrown instanceof Failure)) throw request.isInDoubt ? this.doubt(thrown, key) : thrown;
+        if (!(thrown instanceof Failure)) throw request.isInDoubt ? this.doubt(thrown, request) : thrown;
         failure = thrown;
       }
       request.isInDoubt ||= isWrite && failure.isInDoubt;
@@ -372,6 +427,7 @@ export class Connection {
       if (failure.remedy === "none" || (request.isInDoubt && !isRepeatable)) {
         if (failure.problem && node !== leader) this.#keepUsing(node);
         const isRecorded = status === 404 || status === 412 || (status === 409 && !request.hasLease);
+        if (isRecorded) this.#births.drop(request);
         throw isRepeatable && isRecorded ? failure : inDoubt(failure);
       }
       // What a node has said tells more than the silence of one that is down.

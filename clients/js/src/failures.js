@@ -12,7 +12,7 @@ import { decode, parse } from "./values.js";
  * @property {Headers} headers
  * @property {Uint8Array} body
  * @property {number} sent When the attempt began that got this answer.
- * @property {{ isWrite?: boolean, key?: string }} [request]
+ * @property {(cause: Error) => Error} [doubt] For a write: turns an error into that of a write in doubt.
  */
 /**
  * What may mend a failure: nothing, only another node, another node or a pause, or only a pause.
@@ -85,7 +85,8 @@ export function ofProblem(problem, retryAfterMs = 0) {
   Object.assign(error, { status, requestId, kind: type.slice(PROBLEM_TYPE.length) });
   const { version } = problem.failed ?? problem;
   if (error instanceof errors.Conflict && version != null) error.version = BigInt(version);
-  const failure = new Failure(error, REMEDIES[like] ?? "none", problem.outcome !== "none", retryAfterMs);
+  const remedy = error.kind === "forgotten" ? undefined : REMEDIES[like];
+  const failure = new Failure(error, remedy ?? "none", problem.outcome !== "none", retryAfterMs);
   failure.problem = problem;
   return failure;
 }

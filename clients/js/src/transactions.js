@@ -143,7 +143,7 @@ export async function outcomesOfBatch(view, items, options) {
   return latest.map((result, index) => {
     if (!(result instanceof Failure)) return result;
     const isInDoubt = operations[index].kind !== "get" && (request.isInDoubt || inDoubt.has(index));
-    return isInDoubt && !isRecorded(result) ? view.connection.doubt(result.error, request.key) : result.error;
+    return isInDoubt && !isRecorded(result) ? view.connection.doubt(result.error, request) : result.error;
   });
 }
 

@@ -21,6 +21,7 @@ use tokio::{
 use super::{
     Consistency, Error, InvalidServer, Request, Response, Server,
     authorization::Authorization,
+    births::Births,
     consistency,
     identity::{CLUSTER, CONFIRM_INTERVAL, Identity, REFUSED_INTERVAL},
     leaders::Leaders,
@@ -81,6 +82,7 @@ pub struct Client {
     pub(super) liveness: Option<Arc<Liveness>>,
     /// Set for a client that has discovered addresses.
     pub(super) identity: Option<Arc<Identity>>,
+    pub(super) births: Arc<Births>,
 }
 
 #[derive(Debug)]
@@ -134,6 +136,7 @@ impl Client {
             leaders: None,
             liveness: None,
             identity: None,
+            births: Arc::default(),
         }
     }
 
@@ -304,16 +307,21 @@ impl Client {
             Some(session) => Some(self.in_time(began, session.turn.lock()).await?),
             None => None,
         };
-        match self.attempt_timeout {
+        let call = self.births.begin(&request);
+        let result = match self.attempt_timeout {
             Some(limit) => self.persist(request, is_write, began, limit, judge).await,
             None => self.send_in_one_round(request, is_write, began, judge).await,
+        };
+        if let Some(call) = call {
+            self.births.end(call, &result);
         }
+        result
     }
 
     /// Tries the next server only if the request was certainly not applied, or may be repeated.
     async fn send_in_one_round(
         &self,
-        request: Request,
+        mut request: Request,
         is_write: bool,
         began: Instant,
         mut judge: impl FnMut(&Server, Result<Response, Error>) -> Result<Response, Error>,
@@ -331,9 +339,8 @@ impl Client {
         loop {
             let index = (first + tried) % count;
             tried += 1;
-            // Path and body are shared, so a copy costs no more than its headers.
             let result =
-                self.attempt(&pool, &servers[index], request.clone(), is_write, deadline, *timeout).await;
+                self.next_attempt(&pool, &servers[index], &mut request, is_write, deadline, *timeout).await;
             let error = match judge(&servers[index], result) {
                 Ok(response) => {
                     if tried > 1 {
@@ -356,6 +363,25 @@ impl Client {
             }
             reported = Some(error);
         }
+    }
+
+    /// Works as [`Self::attempt`], for a request that may need further attempts.
+    pub(super) async fn next_attempt(
+        &self,
+        pool: &Pool,
+        server: &Server,
+        request: &mut Request,
+        is_write: bool,
+        deadline: Instant,
+        limit: Duration,
+    ) -> Result<Response, Error> {
+        let probe = || async {
+            let request = Request::new(Method::GET, PathAndQuery::from_static("/healthz"));
+            self.begin_as(pool, None, server, request, false).await?.collect(server, false).await
+        };
+        self.births.give_birth(request, deadline, probe).await?;
+        // Path and body are shared, so a copy costs no more than its headers.
+        self.attempt(pool, server, request.clone(), is_write, deadline, limit).await
     }
 
     /// Sends a request to one server. `limit` is the time that the error names if the deadline passes.
@@ -389,6 +415,7 @@ impl Client {
         if response.status.is_success() || response.status == StatusCode::NOT_MODIFIED {
             Ok(response)
         } else {
+            self.births.note(&response.headers);
             Err(Error::from_response(server, &response, is_write))
         }
     }
@@ -428,7 +455,7 @@ impl Client {
         liveness.until_silent(index, delay, probe).await;
     }
 
-    async fn begin_as<'p>(
+    pub(super) async fn begin_as<'p>(
         &self,
         pool: &'p Pool,
         authorization: Option<HeaderValue>,

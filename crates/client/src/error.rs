@@ -40,6 +40,8 @@ struct Inner {
     foreign_status: Option<StatusCode>,
     /// Whether TLS has failed, as it does for a certificate that one side refuses.
     is_tls: bool,
+    /// Whether the shard can no longer tell the outcome, so that no retry helps.
+    is_forgotten: bool,
 }
 
 /// The item for which a transaction was rejected. Conditions and operations each count from 0.
@@ -120,6 +122,7 @@ impl Error {
             retry_after: None,
             foreign_status: None,
             is_tls: false,
+            is_forgotten: false,
         }))
     }
 
@@ -253,6 +256,7 @@ impl Error {
         };
         let detail = problem.detail.or(problem.title).unwrap_or_else(|| status.to_string());
         let mut error = Self::new(server, Kind::Status(status), problem.outcome.unwrap_or(by_status), detail);
+        error.0.is_forgotten = &problem.kind[PROBLEM_TYPE.len()..] == "forgotten";
         error.0.missing = problem.missing;
         error.0.failed = problem.failed.as_ref().map(|failed| failed.item);
         error.0.current = problem.failed.and_then(|failed| failed.version).or(version(&response.headers));
@@ -321,6 +325,7 @@ impl Error {
     /// not the request.
     pub(super) fn should_try_next_server(&self) -> bool {
         match self.0.kind {
+            _ if self.0.is_forgotten => false,
             Kind::NotSent | Kind::Broken | Kind::UnexpectedResponse => true,
             Kind::TimedOut | Kind::Invalid | Kind::LeaseLost => false,
             Kind::Status(status) => {
@@ -331,6 +336,7 @@ impl Error {
 
     pub(super) fn remedy(&self) -> Remedy {
         match (self.0.kind, self.status().or(self.0.foreign_status).map(|status| status.as_u16())) {
+            _ if self.0.is_forgotten => Remedy::None,
             (_, Some(429)) => Remedy::SlowDown,
             (_, Some(408 | 502..=504)) => Remedy::RestServer,
             (Kind::Invalid | Kind::LeaseLost | Kind::Status(_), _) => Remedy::None,
@@ -342,6 +348,10 @@ impl Error {
     /// Returns whether an outage explains the error, also if a proxy answers for nodes that are down.
     pub(super) fn is_passing(&self) -> bool {
         self.is_transient() || matches!(self.remedy(), Remedy::RestServer | Remedy::SlowDown)
+    }
+
+    pub(super) fn is_not_sent(&self) -> bool {
+        self.0.kind == Kind::NotSent
     }
 
     pub(super) fn is_unauthorized(&self) -> bool {
@@ -373,7 +383,7 @@ impl Error {
         match self.0.kind {
             Kind::NotSent | Kind::Broken | Kind::TimedOut => true,
             Kind::Invalid | Kind::UnexpectedResponse | Kind::LeaseLost => false,
-            Kind::Status(status) => matches!(status.as_u16(), 429 | 503 | 504),
+            Kind::Status(status) => matches!(status.as_u16(), 429 | 503 | 504) && !self.0.is_forgotten,
         }
     }
 

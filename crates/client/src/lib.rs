@@ -84,6 +84,7 @@
 #![warn(missing_docs)]
 
 // The page of `Client` shows its methods in the order of these groups.
+mod births;
 mod builder;
 mod discovery;
 

@@ -30,7 +30,7 @@ impl Client {
     /// each attempt, and may turn a response into an error.
     pub(super) async fn persist(
         &self,
-        request: Request,
+        mut request: Request,
         is_write: bool,
         began: Instant,
         attempt_timeout: Duration,
@@ -49,7 +49,7 @@ impl Client {
         loop {
             let (server, start) = (&servers[schedule.index], Instant::now());
             let limit = patience.min(deadline.saturating_duration_since(start));
-            let result = self.attempt(&pool, server, request.clone(), is_write, start + limit, limit).await;
+            let result = self.next_attempt(&pool, server, &mut request, is_write, start + limit, limit).await;
             let error = match judge(server, result) {
                 Ok(response) => {
                     if reported.is_some() {

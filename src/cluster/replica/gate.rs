@@ -27,12 +27,18 @@ use quoring_core::{
     ring::restore,
 };
 
+use crate::cluster::rpc::shard::decode_born;
+
 /// Checks an encoded proposal to a shard, and returns it.
 pub(super) fn admit_proposal(
     proposal: &[u8],
     active: ClusterVersion,
 ) -> Result<AnyProposal<&str, &[u8]>, Error> {
-    let proposal: AnyProposal<_, _> = decode_plain(proposal).map_err(undecodable)?;
+    let (proposal, birth) = decode_born(proposal).map_err(undecodable)?;
+    // A gateway passes a birth on only if it knows of the version, so it may try again.
+    if birth.is_some() && active < ClusterVersion::BIRTHS {
+        return Err(Error::Unavailable("the leader has not learnt of the new cluster version yet".into()));
+    }
     admit(proposal.released().map_or_else(AddedProposal::since, of_proposal), active).map(|()| proposal)
 }
 

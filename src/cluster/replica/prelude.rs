@@ -1,5 +1,6 @@
 //! The commands that a shard's leader owes its log, and puts before all others until they are applied: the
-//! switch to the [revised rules](revision), and a [`Resume`] for the timers of leases and sessions.
+//! switches to the [revised rules](revision) and to [births], and a [`Resume`] for the timers of leases and
+//! sessions.
 //!
 //! **Only a commit proves that a renewal could have committed.** A heartbeat or a read barrier needs no disk,
 //! and a proposal needs nobody. Each entry that the leader applies in an unfrozen shard therefore vouches for
@@ -36,7 +37,7 @@ use quoring_core::{
     additions::{AddedProposal, AnyProposal},
     coordinator::clock_skew::MAX_CLOCK_SKEW_MS,
     shard::{
-        AnyShard,
+        AnyShard, births,
         consul::Change,
         etcd,
         leases::{MAX_DRIFT_MS, MIN_OUTAGE_MS, Pause, REFUND_US_PER_TIMER, Resume, layout::LIFE},
@@ -75,6 +76,7 @@ pub(crate) struct Prelude(Mutex<Known>);
 #[derive(Default)]
 struct Known {
     is_revised: bool,
+    keeps_births: bool,
     /// A time of the shard, and a moment at or after that time.
     clocks: Option<(Timestamp, Instant)>,
     /// When a leader that served has last announced a transfer to this replica.
@@ -183,8 +185,9 @@ impl Prelude {
     /// the first such read is proven.
     pub(super) fn reload(&self, view: &impl View, shard: AnyShard) -> Result<(), Fatal> {
         let (is_revised, last_time) = (revision::is_on(view, shard)?, time::last_time(view, shard)?);
+        let keeps_births = births::are_kept(view, shard)?;
         let mut known = self.0.lock();
-        known.is_revised = is_revised;
+        (known.is_revised, known.keeps_births) = (is_revised, keeps_births);
         known.clocks.get_or_insert((last_time, Instant::now()));
         Ok(())
     }
@@ -214,6 +217,7 @@ impl Prelude {
     pub(super) fn note_applied(&self, command: &AddedProposal) {
         match command {
             AddedProposal::Revise => self.0.lock().is_revised = true,
+            AddedProposal::KeepBirths { .. } => self.0.lock().keeps_births = true,
             AddedProposal::Pause(pause) | AddedProposal::Resume(Resume { pause, .. }) => {
                 if let Some(leader) = &mut self.0.lock().leadership {
                     leader.owed.take_if(|owed| owed.pause.id == pause.id);
@@ -252,6 +256,8 @@ impl Prelude {
         }
         let (mut known, now) = (self.0.lock(), Instant::now());
         let revise = (!known.is_revised).then_some(AddedProposal::Revise);
+        let births = (!known.keeps_births && active >= ClusterVersion::BIRTHS)
+            .then_some(AddedProposal::KeepBirths { floor: None, limits: None });
         let gained_ms = known.take_gain_ms(at, now);
         let leader = known.lead(term, now);
         // No tolerated clock gains more, but the monotonic clock stands still while a machine sleeps.
@@ -264,7 +270,11 @@ impl Prelude {
             leader.unrefunded_at = leader.unrefunded_at.filter(|_| leader.owed.is_none()).or(Some(at));
             leader.owed.map(|owed| AddedProposal::Pause(owed.pause))
         };
-        revise.into_iter().chain(refund).map(|command| encode(&<AnyProposal>::Added(command))).collect()
+        [revise, births, refund]
+            .into_iter()
+            .flatten()
+            .map(|command| encode(&<AnyProposal>::Added(command)))
+            .collect()
     }
 
     /// Returns what is due at a leader that has applied all entries of earlier terms. Call it several times a

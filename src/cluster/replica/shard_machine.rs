@@ -16,13 +16,16 @@ use raft_store::{Fatal, Machine, OwnedKeys, SnapshotSource, Txn, View, types::Re
 use tokio::sync::Notify;
 
 use super::{
-    codec::{decode, encode, fatal},
+    codec::{decode, encode, fatal, undecodable},
     holds::Holds,
     pins::{MAX_PINS, Pin, Pins},
     signals::Noted,
     view::{ShardView, unreadable, walk},
 };
-use crate::cluster::{consensus::entry, rpc::shard::is_added};
+use crate::cluster::{
+    consensus::entry,
+    rpc::shard::{decode_born, is_added},
+};
 
 pub(crate) struct ShardMachine {
     pub(crate) shard: AnyShard,
@@ -88,12 +91,12 @@ impl Machine for ShardMachine {
             if resumes_at == Some(at) {
                 shard::time::resume(&mut cells, self.shard, stamp).map_err(fatal)?;
             }
-            let proposal: AnyProposal<&str, &[u8]> = decode(command)?;
+            let (proposal, birth) = decode_born(command).map_err(undecodable)?;
             if let Err(added) = proposal.released() {
                 self.holds.prelude.note_applied(added);
             }
             let (reply, effects) =
-                additions::apply_proposal(&mut run, &mut cells, proposal, stamp).map_err(fatal)?;
+                additions::apply_born(&mut run, &mut cells, proposal, birth, stamp).map_err(fatal)?;
             for effect in effects {
                 match effect {
                     Effect::Fork(fork) => {

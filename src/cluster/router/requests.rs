@@ -30,7 +30,7 @@ use crate::{
         replica::{ShardReplica, gate, local},
         rpc::shard::{
             Consistency, Covered, QueryResponse, ShardQuery, decode_any_reply, decode_write_reply,
-            encode_command, encode_write,
+            encode_born, encode_born_command, encode_write,
         },
     },
     runtime::trace::{self, Phase},
@@ -128,7 +128,7 @@ impl Router {
         let Some(first) = command.writes.first() else {
             return Err(Error::Invalid("a command needs at least one write".into()));
         };
-        let body: Bytes = encode_command(&command);
+        let body = encode_born_command(&command, self.birth().filter(|_| command.idempotency_key.is_some()));
         let shard_ref = match &command.writes[..] {
             [_] => ShardRef::Row(&first.row),
             writes => ShardRef::Rows(writes),
@@ -148,7 +148,8 @@ impl Router {
         let partitioner = self.require_map()?.partitioner();
         let (first, last) = extension.span(&step, partitioner);
         let (is_repeatable, is_retreat) = (step.is_repeatable(), extension.is_retreat);
-        let body = format::encode_plain(&additions::step_proposal(step, extension), &[]).into();
+        let birth = self.birth().filter(|_| matches!(step, Step::Commit { idempotency_key: Some(_), .. }));
+        let body = encode_born(&additions::step_proposal(step, extension), birth);
         let request = if is_repeatable && !is_retreat {
             ShardRequest::Ending(body)
         } else {

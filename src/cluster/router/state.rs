@@ -13,7 +13,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use quoring_api::{
+    command::Timestamp,
     error::Error,
+    format::ClusterVersion,
     ids::{Epoch, GroupId, NodeId, Position},
 };
 use quoring_core::ring::{map::IndexedMap, restore::RESTORING};
@@ -69,7 +71,7 @@ pub(super) struct RelayRoute {
 
 /// Routes requests; cheap to clone.
 #[derive(Clone)]
-pub struct Router(pub(super) Arc<Inner>);
+pub struct Router(pub(super) Arc<Inner>, Option<Timestamp>);
 
 pub(super) struct Inner {
     pub(super) host: Arc<Host>,
@@ -102,7 +104,7 @@ pub(super) struct Inner {
 impl Router {
     /// Creates a router without a map.
     pub fn new(host: Arc<Host>, links: Arc<Links>, local_service: Arc<dyn LocalService>) -> Self {
-        Self(Arc::new(Inner {
+        let inner = Inner {
             host,
             links,
             me: AtomicU64::new(0),
@@ -123,7 +125,20 @@ impl Router {
             keyspace_feeds: KeyspaceFeeds::default(),
             list_counts: Counts::default(),
             tasks: Tasks::new("router"),
-        }))
+        };
+        Self(Arc::new(inner), None)
+    }
+
+    /// Returns the router for a request with this birth. It is not for programs.
+    #[doc(hidden)]
+    pub fn with_birth(&self, birth: Timestamp) -> Self {
+        let is_kept = self.0.links.cluster_version().is_none_or(|it| it >= ClusterVersion::BIRTHS);
+        Self(Arc::clone(&self.0), is_kept.then_some(birth))
+    }
+
+    /// Returns the birth that goes with the proposals that have an idempotency key.
+    pub(super) fn birth(&self) -> Option<Timestamp> {
+        self.1
     }
 
     /// Sets the request permits that limit each shard's share (`quotas`).

@@ -1,7 +1,10 @@
 //! The calls of a merge. The first goes to the coordinators' leader, and the others to workers.
 
 pub use quoring_api::bodies::cluster::Merged;
-use quoring_api::ids::{Epoch, GroupId, NodeId};
+use quoring_api::{
+    command::Timestamp,
+    ids::{Epoch, GroupId, NodeId},
+};
 use quoring_core::{coordinator::merges::Source, shard::merge::Contents};
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +19,7 @@ calls! {
     152 StartTarget => ();
     153 FillTarget => Filled;
     154 FreezeSource => Contents;
+    155 FreezeWithFloor => (Contents, Option<Timestamp>);
 }
 
 leader_calls! {
@@ -70,6 +74,10 @@ pub struct Filled {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FreezeSource(pub Epoch, pub Source);
 
+/// Works as [`FreezeSource`], and also returns the floor of the shard's births. It needs cluster version 13.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FreezeWithFloor(pub(crate) FreezeSource);
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -81,7 +89,7 @@ mod tests {
     fn messages_have_fixed_bytes() {
         let (epoch, group, key_range) = (Epoch(9), GroupId(1), KeyRange::FULL);
         let source = Source { group, key_range, leader: NodeId(4) };
-        assert_eq!(METHODS, [150, 151, 152, 153, 154]);
+        assert_eq!(METHODS, [150, 151, 152, 153, 154, 155]);
         check_message(&MergeShards { group, epoch: Some(epoch) }, "01 | 01 09");
         let merged = Merged { id: group, with: GroupId(2), into: GroupId(3), bytes: 4, frozen_ms: 5 };
         check_message(&merged, "01 02 03 04 05");
@@ -90,6 +98,7 @@ mod tests {
         let fill = FillTarget { epoch, group, replicas: vec![NodeId(5)], sources: [source; 2] };
         check_message(&fill, "09 01 | 01 05 | 01 00 00 04 | 01 00 00 04");
         check_message(&Filled { bytes: 4, frozen_ms: 5 }, "04 05");
+        check_message(&FreezeWithFloor(FreezeSource(epoch, source)), "09 | 01 00 00 04");
         check_message(&FreezeSource(epoch, source), "09 | 01 00 00 04");
         let (cells, answers) = (vec!["c".into()], vec![("k".into(), "r".into())]);
         let contents = Contents { bytes: 1, version: 2, time_ms: 3, reclaim_held_ms: 4, cells, answers };

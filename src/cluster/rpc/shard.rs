@@ -8,18 +8,21 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 pub use quoring_api::command::encode_command;
 use quoring_api::{
-    command::{Cell, Columns, Missing, Query, QueryResult, Reply, RowSet, Scan, ScannedRow, Usage, Version},
+    command::{
+        Cell, Columns, Command, Missing, Query, QueryResult, Reply, RowSet, Scan, ScannedRow, Timestamp,
+        Usage, Version,
+    },
     error::Error,
-    format::ClusterVersion,
+    format::{ClusterVersion, FormatError},
     ids::{Epoch, GroupId, KeyRange, NodeId, Position},
 };
-use quoring_core::additions::{AnyQuery, AnyReply, AnyResult};
+use quoring_core::additions::{AddedReply, AnyProposal, AnyQuery, AnyReply, AnyResult};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{calls, decode, encode, encode_result_after, malformed, remaining_ms, take_deadline, unreadable};
 use crate::{
-    cluster::consensus::Confirmation,
+    cluster::{consensus::Confirmation, error_text},
     runtime::{
         clock::{Clock, Moment},
         read_cell::WithoutLeases,
@@ -405,13 +408,40 @@ pub fn take_phases(reply: &mut Bytes) -> Result<Vec<(Phase, Duration)>, Error> {
 /// older binary does not send the counter.
 pub(crate) fn decode_write_reply(bytes: &[u8]) -> Result<(Reply, Option<Version>), Error> {
     let (reply, version) = decode_any_reply(bytes)?;
-    Ok((reply.into_released().map_err(|_| unreadable())?, version))
+    match reply.into_released() {
+        Ok(reply) => Ok((reply, version)),
+        Err(AddedReply::Forgotten) => Err(error_text::forgotten()),
+        Err(_) => Err(unreadable()),
+    }
 }
 
 /// Works as [`decode_write_reply`], for a reply that may be an added one.
 pub(crate) fn decode_any_reply(bytes: &[u8]) -> Result<(AnyReply, Option<Version>), Error> {
     let (reply, rest) = postcard::take_from_bytes(bytes).map_err(|_| unreadable())?;
     Ok((reply, postcard::from_bytes(rest).ok()))
+}
+
+/// Encodes a proposal and its birth. The birth comes last, so that readers of the proposal can ignore it.
+pub(crate) fn encode_born(proposal: &impl Serialize, birth: Option<Timestamp>) -> Bytes {
+    birth.map_or_else(|| encode(proposal), |birth| encode(&(proposal, birth.0.to_be_bytes())))
+}
+
+/// Works as [`encode_born`], for a borrowed command.
+pub(crate) fn encode_born_command(command: &Command, birth: Option<Timestamp>) -> Bytes {
+    encode_born(&(COMMAND_VARIANT, command), birth)
+}
+
+/// A borrowed proposal, and its birth.
+pub(crate) type Born<'a> = (AnyProposal<&'a str, &'a [u8]>, Option<Timestamp>);
+
+/// Decodes the output of [`encode_born`].
+pub(crate) fn decode_born(bytes: &[u8]) -> Result<Born<'_>, FormatError> {
+    let (proposal, rest) = postcard::take_from_bytes(bytes).map_err(FormatError::Malformed)?;
+    match rest.try_into() {
+        Ok(birth) => Ok((proposal, Some(Timestamp(u64::from_be_bytes(birth))))),
+        Err(_) if rest.is_empty() => Ok((proposal, None)),
+        Err(_) => Err(FormatError::Trailing(rest.len())),
+    }
 }
 
 /// Returns whether a shard machine's reply says that a row is locked.
@@ -421,10 +451,10 @@ pub fn is_locked(reply: &[u8]) -> bool {
 
 /// Returns whether an encoded proposal is a client's command.
 pub(crate) fn is_command(proposal: &[u8]) -> bool {
-    const COMMAND_VARIANT: u8 = 0;
     proposal.first() == Some(&COMMAND_VARIANT)
 }
 
+const COMMAND_VARIANT: u8 = 0;
 const ADDED_VARIANT: u8 = 127;
 
 /// Returns whether an encoded proposal is an added one.
@@ -493,6 +523,17 @@ mod tests {
         let forget = quoring_api::transaction::Step::Forget(Vec::new());
         let step = encode(&<quoring_api::command::Proposal>::Step(forget));
         assert!(is_step(&step) && !is_command(&step));
+    }
+
+    #[test]
+    fn a_birth_follows_its_proposal() {
+        let command = Command { writes: Vec::new(), idempotency_key: None };
+        assert_eq!(encode_born_command(&command, None), encode_command(&command));
+        let born = encode_born_command(&command, Some(Timestamp(300)));
+        check(&born, "00 | 00 00 | 00*6 012c");
+        assert_eq!(decode_born(&born).unwrap().1, Some(Timestamp(300)));
+        assert_eq!(decode_born(&born[..5]), Err(FormatError::Trailing(2)));
+        assert_eq!(decode_write_reply(&parse("7f 03")), Err(error_text::forgotten()));
     }
 
     #[test]

@@ -32,6 +32,7 @@ use crate::{
     http::{
         backend,
         error::{Kind, Problem},
+        input::birth,
         input::{names::check_name, params::host_and_port},
         routing::{
             access::authorize,
@@ -247,8 +248,10 @@ pub(crate) async fn targets(call: Call) -> Result<Response, Problem> {
 }
 
 /// `GET /healthz`: a response is all it takes to show that the process lives.
-pub(crate) async fn healthz(_: Call) -> Result<Response, Problem> {
-    Ok(response::text("OK"))
+pub(crate) async fn healthz(call: Call) -> Result<Response, Problem> {
+    let mut response = response::text("OK");
+    birth::tell_time(response.headers_mut(), call.backend().clock());
+    Ok(response)
 }
 
 /// `GET /readyz`.

@@ -61,6 +61,12 @@ pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
             "this node has not learnt of the restore yet; try again",
         ));
     }
+    let upload = match upload {
+        Upload::Answers(arc, chunk) if map.settings.version < format::ClusterVersion::BIRTHS => {
+            Upload::Answers(arc, without_stripped(chunk).ok_or_else(malformed)?)
+        }
+        upload => upload,
+    };
     match upload {
         Upload::Cells(chunk) => {
             let cells =
@@ -70,7 +76,7 @@ pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
         Upload::Answers(arc, chunk) if map.partitioner() == AnyPartitioner::Xxh3 => {
             let answers = by_shard(&map, chunk, Import::Answers, |key, value| {
                 let mut positions = import::check_answer(key, value).ok()?;
-                if import::is_of_slot(key, value) {
+                if import::is_of_slot(key, value) || import::is_stripped(value) {
                     return Some(map.arcs_in(arc).map(|(part, _)| part.start).collect());
                 }
                 // After a split, a shard also has the answers of its sibling.
@@ -99,6 +105,15 @@ pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
         Upload::Step(step) => restore = advance(step).await?,
     }
     response::json(&Progress { loaded: restore.loaded, done: restore.is_done })
+}
+
+/// Leaves out the idempotency records that a cluster before version 13 would have evicted.
+fn without_stripped(chunk: Bytes) -> Option<Bytes> {
+    let mut kept = Vec::new();
+    for (key, record) in import::pairs(chunk)?.iter().filter(|(_, record)| !import::is_stripped(record)) {
+        import::put_pair(&mut kept, key, record);
+    }
+    Some(kept.into())
 }
 
 /// Gives each pair of a chunk to the shards of its positions; `None` if one is malformed.

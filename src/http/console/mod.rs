@@ -39,8 +39,8 @@ static SCRIPTS: &[(&str, &str)] = embed! {
 
 /// The modules of the client, except those for Node.
 static CLIENT: &[(&str, &str)] = embed_client! {
-    "cells.js" "checks.js" "client.js" "connection.js" "errors.js" "failures.js" "gate.js" "index.js" "leaders.js"
-    "lease.js" "lists.js" "lock.js" "mirror.js" "nodes.js" "ops.js" "positions.js" "ranges.js" "reads.js"
+    "births.js" "cells.js" "checks.js" "client.js" "connection.js" "errors.js" "failures.js" "gate.js" "index.js"
+    "leaders.js" "lease.js" "lists.js" "lock.js" "mirror.js" "nodes.js" "ops.js" "positions.js" "ranges.js" "reads.js"
     "registration.js" "run.js" "slots.js" "time.js" "token.js" "transact.js" "transactions.js" "values.js" "view.js"
     "waiting.js" "watch.js" "writes.js" "xxh3.js"
 };

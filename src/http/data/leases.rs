@@ -22,6 +22,7 @@ use quoring_core::{
 use tokio::time::Instant;
 
 use crate::{
+    cluster::error_text::is_forgotten,
     cluster::router::{
         Consistency,
         across::{
@@ -288,7 +289,7 @@ pub(super) async fn claim(
             Ok((Some(of_transaction), !is_new))
         }
         Ok(_) => Ok((Some(of_transaction), true)),
-        Err(error) if error.outcome() == Outcome::Unknown => {
+        Err(error) if error.outcome() == Outcome::Unknown && !is_forgotten(&error) => {
             Err(Error::Unavailable(error.to_string()).into())
         }
         Err(error) => Err(error.into()),

@@ -539,6 +539,12 @@ impl Param {
                 "A repeated request with the same key returns the first response and changes nothing.",
             ),
             Param::Row => (false, components.request(of::<Name>), "A row; specify either this or 'key'."),
+            Param::Birth => (
+                false,
+                json!({ "type": "string", "pattern": "^[0-9]{13}$" }),
+                "When the write was first sent, in milliseconds since 1970, beside an Idempotency-Key. A retry \
+                 whose idempotency record may be gone then gets 504, and is not applied again.",
+            ),
             Param::Slot => (
                 false,
                 json!({ "type": "string", "pattern": format!("^.{{1,{MAX_SLOT_NAME_BYTES}}}:[0-9]+$") }),

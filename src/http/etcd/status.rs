@@ -162,7 +162,7 @@ impl From<Problem> for Status {
             Kind::Unauthorized | Kind::Forbidden => Self::DENIED,
             Kind::Busy | Kind::RateLimited => Self::BUSY,
             Kind::Unavailable => Self::UNAVAILABLE,
-            Kind::Unknown => Self::TIMED_OUT,
+            Kind::Unknown | Kind::Forgotten => Self::TIMED_OUT,
             Kind::DiskFull => Self::FULL,
             Kind::Invalid => Self::INVALID,
             _ => Self::REFUSED,

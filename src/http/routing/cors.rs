@@ -41,7 +41,7 @@ const TIMING_ALLOW_ORIGIN: HeaderName = HeaderName::from_static("timing-allow-or
 /// Response headers that a page of another origin may read, besides those that it always may.
 const EXPOSED_HEADERS: &str = "ETag, Location, Retry-After, Quoring-Expires, Quoring-Staleness-Ms, \
     Quoring-Request-Id, Quoring-Session, Server-Timing, Preference-Applied, Quoring-Lease, \
-    Quoring-Lease-Expires, Quoring-Slot";
+    Quoring-Lease-Expires, Quoring-Slot, Quoring-Time";
 
 /// How long a browser may cache the response to a preflight request, in seconds.
 const PREFLIGHT_MAX_AGE: &str = "600";

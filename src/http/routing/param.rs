@@ -7,6 +7,7 @@ pub(crate) enum Param {
     After,
     All,
     At,
+    Birth,
     Check,
     Column,
     Consistency,
@@ -88,7 +89,12 @@ impl Param {
     pub(crate) fn is_header(self) -> bool {
         matches!(
             self,
-            Self::IfMatch | Self::IfNoneMatch | Self::LastEventId | Self::IdempotencyKey | Self::Slot
+            Self::IfMatch
+                | Self::IfNoneMatch
+                | Self::LastEventId
+                | Self::IdempotencyKey
+                | Self::Birth
+                | Self::Slot
         )
     }
 
@@ -99,6 +105,7 @@ impl Param {
             Self::After => ("after", Page),
             Self::All => ("all", Page),
             Self::At => ("at", Detail),
+            Self::Birth => ("Quoring-Birth", Harmless),
             Self::Check => ("check", Harmless),
             Self::Column => ("column", Bound),
             Self::Consistency => ("consistency", Harmless),

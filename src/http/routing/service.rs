@@ -42,6 +42,7 @@ use crate::{
         context::Gateway,
         error::{Kind, Problem},
         input::{
+            birth::{self, BIRTH},
             body::{self, ReceivedBody},
             conditions, head,
             idempotency::IDEMPOTENCY_KEY,
@@ -235,6 +236,7 @@ impl Service {
         let (parts, body) = request.into_parts();
         let expects_continue = parts.headers.contains_key(EXPECT);
         let is_repeatable = !parts.method.is_safe() && parts.headers.contains_key(IDEMPOTENCY_KEY);
+        let has_birth = is_repeatable && parts.headers.contains_key(BIRTH);
         let altered_tag = conditions::altered_tag(&parts.headers);
         let is_resuming = matches!(route_match, RouteMatch::Operation(route, operation)
             if matches!(self.routes[route].operations[operation].answer, Answer::Events))
@@ -267,6 +269,10 @@ impl Service {
             _ => Problem::into_response,
         };
         let mut response = response.unwrap_or_else(render);
+        // The client's idea of the time may be the cause.
+        if has_birth && response.status().is_server_error() {
+            birth::tell_time(response.headers_mut(), self.gateway.backend.clock());
+        }
         if is_console {
             console::offer_sign_in(&mut response);
         }
@@ -339,7 +345,12 @@ impl Service {
         let is_head = parts.method == Method::HEAD;
         let is_data = route.quota == Quota::Data;
         let own_backend = if is_data && is_native {
-            session::begin(&self.gateway.backend, operation, &parts)?
+            let backend = &self.gateway.backend;
+            let born = match operation.params.contains(&Param::Birth) {
+                true => birth::parse(&parts.headers, backend.clock())?.map(|birth| backend.with_birth(birth)),
+                false => None,
+            };
+            session::begin(born.as_ref().unwrap_or(backend), operation, &parts)?.or(born)
         } else {
             None
         };

@@ -375,7 +375,8 @@ impl Symptoms<'_> {
         let detail = |_| {
             let shards = words::shards(&shards);
             format!(
-                "the idempotency records of {shards} are near their limit, so a late retry may be applied again"
+                "the idempotency records of {shards} are near their limit, so a late retry may get 504, \
+                 or be applied again if it has no Quoring-Birth"
             )
         };
         let finding = self.finding(kinds::IDEMPOTENCY_RECORDS_FULL, detail, remedy);

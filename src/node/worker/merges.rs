@@ -18,7 +18,7 @@ use quoring_core::{
     },
     ring::map::IndexedMap,
     shard::{
-        AnyShard,
+        AnyShard, births,
         merge::{self, Contents},
     },
     version_epoch,
@@ -32,7 +32,7 @@ use crate::{
         replica::ShardReplica,
         rpc::{
             self, EncodedCall,
-            merge::{FillTarget, Filled, FreezeSource, StartTarget},
+            merge::{FillTarget, Filled, FreezeSource, FreezeWithFloor, StartTarget},
             shard::decode_write_reply,
         },
     },
@@ -83,15 +83,29 @@ pub(in crate::node) async fn measure(node: &Node, source: Source, deadline: Inst
     Ok(read(node, group, source.key_range, deadline).await?.bytes)
 }
 
-/// Freezes a shard that this node leads, and returns its contents.
+/// Freezes a shard that this node leads, and returns its contents and the floor of its births.
 pub(in crate::node) async fn freeze(
     node: &Node,
     FreezeSource(epoch, source): FreezeSource,
     deadline: Instant,
-) -> Result<Contents, Error> {
+) -> Result<(Contents, Option<Timestamp>), Error> {
     let group = replica(node, source.group)?;
     commit(&group, Proposal::Merge(MergeStep::Freeze(epoch)), deadline).await?;
-    read(node, group, source.key_range, deadline).await
+    let contents = read(node, group.clone(), source.key_range, deadline).await?;
+    // Records still expire in a frozen shard. The floor is read last, so that it covers all that are missing.
+    Ok((contents, births::floor(&group.view()?, group.any_shard()).map_err(unavailable)?))
+}
+
+/// Works as [`freeze`], for a target that knows nothing of births.
+pub(in crate::node) async fn freeze_without_floor(
+    node: &Node,
+    order: FreezeSource,
+    deadline: Instant,
+) -> Result<Contents, Error> {
+    match freeze(node, order, deadline).await? {
+        (contents, None) => Ok(contents),
+        _ => Err(unavailable("the new shard's leader has not learnt of the new cluster version yet")),
+    }
 }
 
 async fn read(node: &Node, group: ShardReplica, arc: KeyRange, deadline: Instant) -> Result<Contents, Error> {
@@ -157,12 +171,23 @@ pub(in crate::node) async fn fill(
     }
 
     let began = Instant::now();
+    let has_births = target.cluster_version() >= ClusterVersion::BIRTHS;
     let freeze = |source: Source| async move {
-        let (leader, call) = (Peer::Node(source.leader), EncodedCall::new(&FreezeSource(epoch, source)));
+        let (leader, order) = (Peer::Node(source.leader), FreezeSource(epoch, source));
+        let call =
+            if has_births { EncodedCall::new(&FreezeWithFloor(order)) } else { EncodedCall::new(&order) };
         let reply = node.router.call_encoded(&leader, ConnectionClass::Bulk, &call, deadline).await?;
-        rpc::decode_reply::<FreezeSource>(&reply)
+        match has_births {
+            true => rpc::decode_reply::<FreezeWithFloor>(&reply),
+            false => Ok((rpc::decode_reply::<FreezeSource>(&reply)?, None)),
+        }
     };
-    let contents = try_join(freeze(lower), freeze(upper)).await?;
+    let (of_lower, of_upper) = try_join(freeze(lower), freeze(upper)).await?;
+    let (contents, floor) = ((of_lower.0, of_upper.0), of_lower.1.max(of_upper.1));
+    if floor.is_some() {
+        let keep: AnyProposal = AnyProposal::Added(AddedProposal::KeepBirths { floor, limits: None });
+        target.propose(rpc::encode(&keep), deadline).await?;
+    }
     let bytes = contents.0.bytes + contents.1.bytes;
     check_size(bytes)?;
     let key_range = KeyRange { start: lower.key_range.start, end: upper.key_range.end };

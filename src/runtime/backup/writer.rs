@@ -158,7 +158,10 @@ impl Writer {
                         self.push(&key, &value).await?;
                     }
                 }
-                Some(Kept::Answer(key, record)) => self.answers.push((key, record)),
+                Some(Kept::Answer(key, record)) => {
+                    let record = import::without_birth(&record).map_err(|fatal| Error::Storage(fatal.0))?;
+                    self.answers.push((key, record));
+                }
             }
         }
         self.shard = Some((section, export));

@@ -24,7 +24,7 @@ number, and `seen`, which is the list that the function has returned.
     compare     fails with the function's own error, `Unequal`, if the last two of `seen` differ
 
 The drivers of Python and JavaScript also take `straight_to_leaders` in `connect`, and `idempotency_key` in `add`.
-Their `OutcomeUnknown` has an `idempotency_key`.
+Their `OutcomeUnknown` has an `idempotency_key`. Their call `skew` puts the wall clock `seconds` ahead of the true time.
 """
 
 import json

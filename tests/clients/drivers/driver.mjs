@@ -6,6 +6,7 @@ import { connect, ops, QuoringError } from "../../../clients/js/src/node/index.j
 const KEYS = 1000;
 const VALUE = new Uint8Array(256).fill(120);
 
+const trueNow = Date.now;
 const bytesOf = (value) => Buffer.from(value, "latin1");
 const shown = (bytes) => bytes && Buffer.from(bytes).toString("latin1");
 
@@ -48,6 +49,9 @@ const calls = {
     [db, observer, server] = [null, null, servers?.[0]];
     db = connect(servers, { timeout: timeout * 1000, tokenFile, discover, straightToLeaders });
     if (discover) await db.nodes();
+  },
+  skew({ seconds }) {
+    Date.now = () => trueNow() + seconds * 1000;
   },
   async get({ key }) {
     const entry = await db.get(key);

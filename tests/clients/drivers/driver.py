@@ -5,6 +5,7 @@ import inspect
 import json
 import sys
 import threading
+import time
 
 import python_loads
 import quoring
@@ -45,6 +46,9 @@ class Driver:
         self.servers = options.get("servers")
         if options.get("discover"):
             await done(self.db.nodes())
+
+    async def skew(self, seconds):
+        time.time = lambda: time.time_ns() / 1e9 + seconds
 
     async def get(self, key):
         entry = await done(self.db.get(named(key)))

@@ -222,7 +222,11 @@ impl Proxy {
             let text = without_first(text.as_bytes(), "events", "event").unwrap_or(text);
             let answer = (StatusCode::from_u16(response.status).unwrap(), [("etag", tag)], text);
             let is_cached = self == Proxy::Caches && method == Method::GET && !uri.path().contains("list");
-            if is_cached && response.status == 200 { cache.get_or_init(|| answer).clone() } else { answer }
+            if is_cached && uri.path() != "/healthz" && response.status == 200 {
+                cache.get_or_init(|| answer).clone()
+            } else {
+                answer
+            }
         };
         let port = free_port();
         let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Literal
@@ -48,7 +47,7 @@ def row_path(table: str, row: str) -> str:
 
 
 class Cells(Transactions):
-    async def _write(self, operation: Operation, idempotency_key: str | None) -> Result | None:
+    async def _write(self, operation: Operation, idempotency_key: str | None, wants_slot: bool = True) -> Result | None:
         """Applies one operation. Returns `None` if it needs a cell that is missing."""
         _checks.size(operation.operand, self._max_value)
         if _may_be_cleaned(operation.key):
@@ -66,8 +65,8 @@ class Cells(Transactions):
         if options:
             note_lease(request, [operation])
         slots = self._connection.slots
-        slot = slots.take() if idempotency_key is None else None
-        request.keyed(slot.next_key() if slot else idempotency_key)
+        slot = slots.take() if wants_slot and idempotency_key is None else None
+        request.keyed(idempotency_key, slot)
         request.headers |= slot_headers(request.headers["Idempotency-Key"])
         try:
             response = await self._find(request)
@@ -82,7 +81,7 @@ class Cells(Transactions):
                 raise
             # A clone of this machine has the same pid, and has used the slot's number. Nothing was applied.
             slots.forget()
-            return await self._write(operation, os.urandom(16).hex())
+            return await self._write(operation, None, wants_slot=False)
         result = None
         if response is not None:
             # A success without its version raises a doubt, so the slot is free only after this.

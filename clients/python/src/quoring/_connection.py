@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import functools
 import json
 import logging
 import math
@@ -23,6 +24,16 @@ from typing import Any, Literal, Protocol
 from urllib.parse import quote
 
 from . import _checks, _failures
+from ._births import (
+    BIRTH_HEADER,
+    KEY_SUFFIX,
+    TIME_HEADER,
+    TIME_PATIENCE_SECONDS,
+    ClusterTime,
+    KeptBirths,
+    Scope,
+    birth_in,
+)
 from ._credentials import Token
 from ._failures import Failure, Remedy, Schedule
 from ._gate import Gate, Ticket
@@ -30,7 +41,7 @@ from ._leaders import REFRESH_SECONDS, Leaders, Locate, locator_of
 from ._nodes import PROBE_DELAY_SECONDS, Node, parse_url
 from ._process import pass_on_interruption, process
 from ._runtime import CONNECT_SECONDS, Home, NoAnswer, Response, Runtime, clock
-from ._slots import SLOT_HEADER, Slots
+from ._slots import SLOT_HEADER, Slot, Slots
 from .errors import ForeignAnswer, OutcomeUnknown, QuoringError, Unavailable
 
 log = logging.getLogger("quoring")
@@ -80,6 +91,9 @@ class Request:
     """Whether an attempt may have been applied without saying so."""
     locate: Locate | None = None
     """Finds the shard that decides a request whose path names no row."""
+    needs_birth: bool = False
+    has_own_key: bool = False
+    """Whether the client has made up its key."""
 
     def target(self) -> str:
         if not self.query:
@@ -87,11 +101,17 @@ class Request:
         pairs = [f"{name}={quote(str(value), safe='')}" for name, value in self.query.items() if value is not None]
         return f"{self.path}?{'&'.join(pairs)}" if pairs else self.path
 
-    def keyed(self, key: str | None) -> Request:
+    def scope(self) -> Scope:
+        return self.method, self.path, self.headers.get("Idempotency-Key", "")
+
+    def keyed(self, key: str | None, slot: Slot | None = None) -> Request:
         """Makes the request a write that is applied at most once."""
-        self.is_write = True
-        # A forked process would repeat the keys of a generator in memory.
-        key = os.urandom(16).hex() if key is None else _checks.header(key, "idempotency_key")
+        self.is_write, self.needs_birth, self.has_own_key = True, True, key is None
+        if key is None:
+            # A forked process would repeat the keys of a generator in memory.
+            key = slot.next_key() if slot else os.urandom(16).hex()
+        elif birth := birth_in(key := _checks.header(key, "idempotency_key")):
+            self.headers[BIRTH_HEADER], self.needs_birth = birth, False
         self.headers["Idempotency-Key"] = key
         return self
 
@@ -138,6 +158,8 @@ class Connection:
         self.locks: weakref.WeakValueDictionary[str, Any] = weakref.WeakValueDictionary()
         """The keeper of each lock that this client has got, by the name of the lock."""
         self.slots = Slots()
+        self._time = ClusterTime()
+        self._births = KeptBirths()
         self._doubted: deque[str] = deque(maxlen=MAX_DOUBTED_KEYS)
         self._seeds = urls
         self._tls = tls
@@ -270,8 +292,13 @@ class Connection:
                 cause = NoAnswer("it does not even answer a probe", is_sent=cause.is_sent)
             raise _failures.of_silence(node.url, cause) from None
         node.heard_at, response.sent = clock(), sent
+        if response.status >= 500 or request.path == "/healthz":
+            self._time.note(response.headers.get(TIME_HEADER, ""))
+        # An answer on this path says nothing about the token.
+        if request.path == "/healthz":
+            return response
         if request.is_write:
-            response.write_key = request.headers.get("Idempotency-Key", "")
+            response.doubt = functools.partial(self.doubt, request=request)
             self.slots.note(response, SLOT_HEADER in request.headers)
         # Every answer of a node has an id, so a proxy's page is never taken for a value.
         is_success = (response.status < 300 or response.status == 304) and "Quoring-Request-Id" in response.headers
@@ -309,6 +336,10 @@ class Connection:
             if failure.remedy is Remedy.NONE:
                 gate.served_at = clock()
             raise
+        except BaseException:
+            # The caller may repeat a write that it has cancelled.
+            self._births.keep(request.scope(), request.headers.get(BIRTH_HEADER))
+            raise
         finally:
             gate.leave(ticket)
 
@@ -344,6 +375,8 @@ class Connection:
         while True:
             sent = clock()
             try:
+                if request.needs_birth:
+                    await self._give_birth(node, request, deadline, limit, is_first=schedule is None)
                 response = await self._attempt(node, request, deadline, limit)
                 break
             except Failure as caught:
@@ -353,6 +386,8 @@ class Connection:
                 if failure.problem and node is not leader:
                     self._keep_using(node)
                 is_decided = is_repeatable and failure.error.status in request.verdicts
+                if is_decided:
+                    self._births.drop(request.scope())
                 raise self._final(request, failure, request.is_in_doubt and not is_decided)
             # What a node has said tells more than the silence of one that is down.
             if reported is None or failure.error.status or not reported.error.status:
@@ -368,21 +403,47 @@ class Connection:
                 raise self._final(request, reported, request.is_in_doubt)
             await self.runtime.sleep(at - clock())
             self.settle()
+        if request.is_write:
+            self._births.drop(request.scope())
         if schedule:
             self._keep_using(node)
         if began >= self._discovery_at:
             await self.discover(node, deadline)
         return response
 
+    async def _give_birth(self, node: Node, request: Request, deadline: float, limit: float, *, is_first: bool) -> None:
+        """Gives a write its birth, just before its first attempt. It fails if the node is down."""
+        if not self._time.is_known():
+            is_answered = await self._ask_for_time(node, deadline, min(TIME_PATIENCE_SECONDS, limit / 4))
+            # No retry mends a birth from a wrong clock, so the time is worth a second question.
+            if not is_answered and is_first and clock() + TIME_PATIENCE_SECONDS < deadline:
+                raise Failure(Unavailable(f"{node.url} does not tell the time"), Remedy.REST_NODE, is_in_doubt=False)
+            self._time.note_asked()
+        birth = self._births.get(request.scope()) or self._time.birth()
+        request.headers[BIRTH_HEADER], request.needs_birth = birth, False
+        if request.has_own_key:
+            request.headers["Idempotency-Key"] += KEY_SUFFIX + birth
+
+    async def _ask_for_time(self, node: Node, deadline: float, patience: float) -> bool:
+        """Returns whether an answer has come that no outage explains. That of an older node has no time."""
+        try:
+            response = await self._attempt(node, Request("GET", "/healthz"), deadline, patience)
+        except Failure as failure:
+            if not failure.is_in_doubt:
+                raise
+            return False
+        return response.status < 400 or not is_passing(_failures.of_response(node.url, response).error)
+
     def _final(self, request: Request, failure: Failure, is_in_doubt: bool) -> Failure:
         if is_in_doubt:
-            failure.error = self.doubt(failure.error, request.headers.get("Idempotency-Key"))
+            failure.error = self.doubt(failure.error, request)
         return failure
 
-    def doubt(self, cause: QuoringError, key: str | None) -> OutcomeUnknown:
+    def doubt(self, cause: QuoringError, request: Request) -> OutcomeUnknown:
         """Returns the error of a write in doubt. A repeat with its key is in doubt, too, until a shard decides it."""
-        if key:
+        if key := request.headers.get("Idempotency-Key"):
             self._doubted.append(key)
+            self._births.keep(request.scope(), request.headers.get(BIRTH_HEADER))
         return unknown(cause, key)
 
     def _leader_of(self, request: Request) -> Node | None:
@@ -510,7 +571,7 @@ def unknown(cause: QuoringError, key: str | None) -> OutcomeUnknown:
 def garbled(response: Response, cause: str) -> QuoringError:
     """Returns the error for a success of a node that has not arrived whole."""
     error = _failures.of_foreign(cause, response).error
-    return error if response.write_key is None else unknown(error, response.write_key or None)
+    return response.doubt(error) if response.doubt else error
 
 
 def parse(response: Response) -> Any:

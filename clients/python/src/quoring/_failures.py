@@ -78,7 +78,8 @@ def of_problem(problem: Members, retry_after: float = 0) -> Failure:
     error.status, error.kind, error.request_id = status, kind, problem.get("request_id")
     if isinstance(error, errors.Conflict):
         error.version = problem.get("failed", problem).get("version")
-    failure = Failure(error, _REMEDIES.get(like, Remedy.NONE), problem.get("outcome") != "none", retry_after)
+    remedy = Remedy.NONE if kind == "forgotten" else _REMEDIES.get(like, Remedy.NONE)
+    failure = Failure(error, remedy, problem.get("outcome") != "none", retry_after)
     failure.problem = problem
     return failure
 

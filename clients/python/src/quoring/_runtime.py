@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
 from ._process import Process
+from .errors import QuoringError
 
 T = TypeVar("T")
 Home = tuple[Process, object]
@@ -37,8 +38,8 @@ class Response:
     body: bytes
     sent: float = 0.0
     """When the attempt began that got this answer."""
-    write_key: str | None = None
-    """For the answer to a write: its idempotency key, which may be empty."""
+    doubt: Callable[[QuoringError], QuoringError] | None = None
+    """For the answer to a write: turns an error into that of a write in doubt."""
 
 
 class NoAnswer(Exception):

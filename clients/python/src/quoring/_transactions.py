@@ -147,7 +147,7 @@ class Transactions(View):
             if not isinstance(result, Failure):
                 results.append(result)
             elif operation.kind != "get" and (is_in_doubt or request.is_in_doubt) and not _is_recorded(result):
-                results.append(self._connection.doubt(result.error, request.headers["Idempotency-Key"]))
+                results.append(self._connection.doubt(result.error, request))
             else:
                 results.append(result.error)
         failed = [(index, result) for index, result in enumerate(results) if isinstance(result, QuoringError)]

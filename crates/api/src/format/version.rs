@@ -40,10 +40,13 @@ impl ClusterVersion {
     pub const SERVED_TIME: Self = Self(11);
     /// The map has options: further settings, stored by name. Transactions read ranges and keep TTLs.
     pub const OPTIONS: Self = Self(12);
+    /// Shards refuse a write whose idempotency record they may have dropped. A schedule of backups keeps its
+    /// options while it is off, and the names of certificates can be mapped to keyspaces.
+    pub const BIRTHS: Self = Self(13);
 }
 
 /// The versions that this binary supports.
-pub const SUPPORTED: VersionRange = VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::OPTIONS };
+pub const SUPPORTED: VersionRange = VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::BIRTHS };
 
 /// The versions that a binary supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

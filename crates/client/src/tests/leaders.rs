@@ -19,10 +19,7 @@ async fn leader(from: char, to: char, status: u16) -> (Server, Seen) {
     };
     let question = axum::routing::get(move || std::future::ready(led.to_string()));
     let router = Router::new().route("/ring/led", question).fallback(data);
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(async move { axum::serve(listener, router).await });
-    (address.to_string().parse().unwrap(), seen)
+    (script::serve(router).await, seen)
 }
 
 /// Reads a key until a server has received that read.

@@ -1,6 +1,7 @@
 //! Failing servers: which server the client tries next, and what it reports about the outcome of a write.
 
 mod applications;
+mod births;
 mod discovery;
 mod functions;
 mod homes;
@@ -28,7 +29,7 @@ use super::{message::text, *};
 
 type Seen = Arc<Mutex<Vec<String>>>;
 
-/// Starts a server that records requests and gives the same response to all.
+/// Starts a server that gives the same response to all requests, and records all but the probes.
 async fn server(
     status: u16,
     headers: &'static [(&'static str, &'static str)],
@@ -44,7 +45,7 @@ async fn server(
                 line.push_str(&format!(" {name}={}", if is_made_up { "own" } else { &value }));
             }
         }
-        notes.lock().unwrap().push(line);
+        notes.lock().unwrap().extend((line != "GET /healthz").then_some(line));
         async move {
             let mut response = body.into_response();
             *response.status_mut() = StatusCode::from_u16(status).unwrap();
@@ -54,10 +55,7 @@ async fn server(
             response
         }
     };
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(async move { axum::serve(listener, Router::new().fallback(handler)).await });
-    (address.to_string().parse().unwrap(), seen)
+    (script::listen(Router::new().fallback(handler)).await, seen)
 }
 
 /// Starts a server that closes the connection as soon as a request arrives.

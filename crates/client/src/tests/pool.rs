@@ -26,7 +26,8 @@ async fn a_burst_shares_a_bounded_number_of_connections() {
 
 #[tokio::test]
 async fn a_full_pool_holds_up_no_renewal_probe_or_wait() {
-    let (server, log) = scripted(&[granted(), ok("OK")]).await;
+    let (router, log) = script(&[granted(), ok("OK")]);
+    let server = listen(router).await;
     let client = builder(&[&server]).max_connections(NonZeroUsize::MIN).build().unwrap();
     let (_lease, pool) = (client.keep_lease(10 * MINUTE).await.unwrap(), client.pool());
     let mut permits = vec![pool.permit(false).await.unwrap()];
@@ -37,11 +38,12 @@ async fn a_full_pool_holds_up_no_renewal_probe_or_wait() {
     until_requests(&log, 2).await;
     client.renew_lease("ab", MINUTE).await.unwrap();
     client.wait_for(KEY, None, MINUTE).await.unwrap();
+    let before = count(&log);
     tokio::select! {
         () = client.until_silent(&server, Duration::ZERO) => {}
-        () = until_requests(&log, 5) => {}
+        () = until_requests(&log, before + 1) => {}
     }
-    assert!(lines(&log).contains(&"GET /healthz".to_owned()));
+    assert!(lines(&log)[before..].contains(&"GET /healthz".to_owned()));
     tokio::time::pause();
     let error = client.put(KEY, Bytes::new()).await.unwrap_err();
     assert!(error.is_transient() && !error.may_have_been_applied(), "{error}");
@@ -69,8 +71,8 @@ async fn callers_share_a_lookup_only_while_it_hangs() {
 
 #[tokio::test]
 async fn a_name_is_looked_up_and_sent_as_the_host() {
-    let (server, log) = scripted(&[ok("OK")]).await;
-    let host = server.host_port().replace("127.0.0.1", "localhost");
+    let (router, log) = script(&[ok("OK")]);
+    let host = listen(router).await.host_port().replace("127.0.0.1", "localhost");
     Client::to(&host).unwrap().healthy().await.unwrap();
     assert_eq!(log.lock().unwrap()[0].headers["host"], host);
 }

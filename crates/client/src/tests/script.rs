@@ -36,6 +36,11 @@ pub(super) fn refusal(status: u16, retry_after: Option<&'static str>) -> Answer 
 /// Starts a server that gives these answers in turn, and then stays with the last. Its session token is the
 /// number of requests so far.
 pub(super) async fn scripted(answers: &[Answer]) -> (Server, Log) {
+    let (router, log) = script(answers);
+    (serve(router).await, log)
+}
+
+pub(super) fn script(answers: &[Answer]) -> (Router, Log) {
     let (log, answers) = (Log::default(), answers.to_vec());
     let notes = Arc::clone(&log);
     let handler = move |head: http::request::Parts, body: Bytes| {
@@ -51,10 +56,19 @@ pub(super) async fn scripted(answers: &[Answer]) -> (Server, Log) {
         }
         std::future::ready(response)
     };
-    (serve(Router::new().fallback(handler)).await, log)
+    (Router::new().fallback(handler), log)
 }
 
+/// The time that every server tells, which is far from that of this machine.
+pub(super) const CLUSTER_TIME_MS: u64 = 1_000_000_000_000;
+
 pub(super) async fn serve(router: Router) -> Server {
+    listen(router.route("/healthz", axum::routing::get(async || ([("quoring-time", CLUSTER_TIME_MS)], "OK"))))
+        .await
+}
+
+/// Starts a server whose router also gets the requests for `/healthz`.
+pub(super) async fn listen(router: Router) -> Server {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {

@@ -43,13 +43,16 @@ use crate::{
         state::{self, Changed},
     },
     shard::{
-        self, AnyShard, Applied, Effect, changes, consul, etcd,
+        self, AnyShard, Applied, Effect,
+        births::{self, Forgotten, RecordLimits},
+        changes, consul, etcd,
         leases::{self, Pause, Resume},
         machine::CommandRun,
         query::{Evaluation, Reading},
         ranges::{Extension, Found},
         revision,
         snapshot::{self, WithRanges},
+        txn::TxnEvent,
         view::{Fatal, State, View},
     },
 };
@@ -91,6 +94,9 @@ pub enum AddedProposal {
     Step(Box<(Step, Extension)>),
     /// Changes an etcd keyspace.
     Etcd(etcd::Write),
+    /// Makes the shard keep [births], with at least this floor. Without limits, it keeps those that it has.
+    #[doc(hidden)]
+    KeepBirths { floor: Option<Timestamp>, limits: Option<RecordLimits> },
 }
 
 /// The replies that [`Reply`] lacks. An added proposal still refuses by `Reply::Locked` or
@@ -101,6 +107,9 @@ pub enum AddedReply {
     Consul(consul::Answer),
     Step(StepReply, Found),
     Etcd(Result<etcd::Answer, etcd::Refusal>),
+    /// This attempt has had no effect, and the shard cannot tell the outcome of earlier ones.
+    #[doc(hidden)]
+    Forgotten,
 }
 
 /// The reads that [`Query`] lacks.
@@ -153,6 +162,7 @@ impl AddedProposal {
             Self::Consul(write) => write.change.since(),
             Self::Resume(_) | Self::ResumeSources(_) => ClusterVersion::SERVED_TIME,
             Self::Step(_) | Self::Etcd(_) => ClusterVersion::OPTIONS,
+            Self::KeepBirths { .. } => ClusterVersion::BIRTHS,
         }
     }
 
@@ -164,6 +174,7 @@ impl AddedProposal {
             | Self::Pause(_)
             | Self::Consul(_)
             | Self::Etcd(_)
+            | Self::KeepBirths { .. }
             | Self::Resume(_)
             | Self::ResumeSources(_) => Vec::new(),
             Self::Step(step) => match &step.0 {
@@ -180,6 +191,7 @@ impl AddedProposal {
             Self::Revise
             | Self::Subscribe { .. }
             | Self::Pause(_)
+            | Self::KeepBirths { .. }
             | Self::Resume(_)
             | Self::ResumeSources(_) => Ok(false),
             Self::Consul(write) => consul::grows(view, shard, write, now),
@@ -238,19 +250,48 @@ pub fn apply_proposal(
     proposal: AnyProposal<impl AsRef<str>, impl AsRef<[u8]>>,
     stamp: EntryTime,
 ) -> Result<(AnyReply, Vec<Effect>), Fatal> {
+    apply_born(run, state, proposal, None, stamp)
+}
+
+/// Works as [`apply_proposal`], for a proposal that may have a [birth](births). It is not for programs.
+#[doc(hidden)]
+pub fn apply_born(
+    run: &mut CommandRun,
+    state: &mut impl State,
+    proposal: AnyProposal<impl AsRef<str>, impl AsRef<[u8]>>,
+    birth: Option<Timestamp>,
+    stamp: EntryTime,
+) -> Result<(AnyReply, Vec<Effect>), Fatal> {
     match proposal {
+        Extended::Released(Proposal::Command(command)) => {
+            Ok((unless_forgotten(run.apply_command(state, &command, birth, stamp)?), Vec::new()))
+        }
+        Extended::Released(Proposal::Step(step)) => {
+            let mut events = Vec::new();
+            let reply = run.apply_step(state, &step, birth, stamp, &mut events)?;
+            Ok((unless_forgotten(reply), effects_of(events)))
+        }
         Extended::Released(proposal) => {
             let Applied { reply, effects } = shard::apply(run, state, proposal, stamp)?;
             Ok((Extended::Released(reply), effects))
         }
-        Extended::Added(proposal) => apply_added(run, state, proposal, stamp),
+        Extended::Added(proposal) => apply_added(run, state, proposal, birth, stamp),
     }
+}
+
+fn unless_forgotten(reply: Result<Reply, Forgotten>) -> AnyReply {
+    reply.map_or(Extended::Added(AddedReply::Forgotten), Extended::Released)
+}
+
+fn effects_of(events: Vec<TxnEvent>) -> Vec<Effect> {
+    Vec::from_iter((!events.is_empty()).then_some(Effect::Transactions(events)))
 }
 
 fn apply_added(
     run: &mut CommandRun,
     state: &mut impl State,
     proposal: AddedProposal,
+    birth: Option<Timestamp>,
     stamp: EntryTime,
 ) -> Result<(AnyReply, Vec<Effect>), Fatal> {
     if !matches!(proposal, AddedProposal::Consul(_) | AddedProposal::Step(_) | AddedProposal::Etcd(_)) {
@@ -259,6 +300,9 @@ fn apply_added(
     let (shard, done) = (run.shard(), |()| Reply::Done(Vec::new()));
     let reply = match proposal {
         AddedProposal::Revise => revision::begin(state, shard).map(done)?,
+        AddedProposal::KeepBirths { floor, limits } => {
+            births::keep(state, shard, floor, limits, stamp.at).map(done)?
+        }
         AddedProposal::Pause(pause) => leases::pause(state, shard, (pause, None), stamp).map(done)?,
         AddedProposal::Resume(Resume { pause, unserved_ms }) => {
             leases::pause(state, shard, (pause, Some(unserved_ms)), stamp).map(done)?
@@ -290,11 +334,11 @@ fn apply_added(
         },
         AddedProposal::Step(step) => {
             let mut events = Vec::new();
-            let reply = match run.apply_extended_step(state, *step, stamp, &mut events)? {
-                (Reply::Step(reply), found) => Extended::Added(AddedReply::Step(reply, found)),
-                (refusal, _) => Extended::Released(refusal),
+            let reply = match run.apply_extended_step(state, *step, birth, stamp, &mut events)? {
+                (Ok(Reply::Step(reply)), found) => Extended::Added(AddedReply::Step(reply, found)),
+                (refusal, _) => unless_forgotten(refusal),
             };
-            return Ok((reply, Vec::from_iter((!events.is_empty()).then_some(Effect::Transactions(events)))));
+            return Ok((reply, effects_of(events)));
         }
     };
     Ok((Extended::Released(reply), Vec::new()))
@@ -408,6 +452,13 @@ mod tests {
                 "06 | 04 00 | 00*9",
             ),
             (AddedProposal::Etcd(etcd::Write::new("k", 4, etcd::Change::Sweep)), "07 | 01 'k' 04 | 06"),
+            (
+                AddedProposal::KeepBirths {
+                    floor: Some(Timestamp(3)),
+                    limits: Some(RecordLimits::new(4, 5)),
+                },
+                "08 | 01 03 | 01 04 05",
+            ),
         ]);
         check_variants(&[
             (AddedCommand::ForgetBackup("i".into()), "00 | 01 'i'"),

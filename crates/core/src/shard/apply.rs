@@ -9,7 +9,9 @@ use quoring_api::{
 use super::{
     AnyShard, changes, import, keys,
     machine::{self, CommandRun},
-    merge, names,
+    merge,
+    meta::Meta,
+    names,
     recover::recover,
     split::{key_range, split},
     time,
@@ -78,7 +80,7 @@ pub fn apply(
         Proposal::Split(order) => Reply::Split(fork(state, shard, &order, stamp, &mut effects)?),
         Proposal::Step(step) => {
             let mut events = Vec::new();
-            let reply = run.apply_step(state, &step, stamp, &mut events)?;
+            let reply = run.apply_step(state, &step, None, stamp, &mut events)?.unwrap_or(Reply::KeyReused);
             effects.extend((!events.is_empty()).then_some(Effect::Transactions(events)));
             reply
         }
@@ -106,6 +108,9 @@ pub fn apply(
         }
         Proposal::Recover { version, key_range: most } => {
             effects.push(Effect::KeyRange(recover(state, shard, version, most)?));
+            let mut meta = Meta::read(state, shard)?;
+            meta.note_lost_history(stamp.at);
+            meta.write(state, shard);
             Reply::Done(Vec::new())
         }
         Proposal::Subscribe(scope) => changes::subscribe(state, shard, scope, stamp)?,

@@ -148,6 +148,20 @@ pub fn is_of_slot(key: &[u8], value: &[u8]) -> bool {
     read_answer(key, value).is_ok_and(|(key, record)| record.is_of_slot(key))
 }
 
+/// Returns an idempotency record without its birth. A restored shard has a floor above all those births.
+#[doc(hidden)]
+pub fn without_birth(record: &[u8]) -> Result<Bytes, Fatal> {
+    let mut record = dedup::IdempotencyRecord::decode(record)?;
+    record.birth = None;
+    Ok(record.encode().into())
+}
+
+/// Returns whether an idempotency record has given up its answer, and with it the positions of its rows.
+#[doc(hidden)]
+pub fn is_stripped(record: &[u8]) -> bool {
+    dedup::IdempotencyRecord::decode(record).is_ok_and(|record| record.is_stripped)
+}
+
 /// Returns whether an idempotency record has the results of a transaction's rows in ring order. Under another
 /// partitioner, a repeat would get each result for the wrong row.
 pub fn is_in_ring_order(record: &[u8]) -> bool {
@@ -190,6 +204,9 @@ pub(super) fn apply_import(
     match import {
         // JSON numbers are exact below this.
         Import::Seal(version) if *version < 1 << f64::MANTISSA_DIGITS => {
+            if meta.version == 0 {
+                meta.note_lost_history(stamp.at);
+            }
             etcd::jump_to(state, shard, &mut meta, *version)?
         }
         Import::Cells(chunk) if meta.version == 0 => {
@@ -230,9 +247,13 @@ pub(super) fn apply_import(
             }
         }
         Import::Answers(chunk) if meta.version == 0 => {
-            let Some(answers) = read_all(chunk, |(key, value)| read_answer(&key, &value).ok()) else {
-                return REFUSED;
+            let read = |(key, value): (Bytes, Bytes)| {
+                // A replica with an older binary could not read such a record.
+                read_answer(&key, &value)
+                    .ok()
+                    .filter(|(_, record)| meta.births.is_some() || !record.needs_births())
             };
+            let Some(answers) = read_all(chunk, read) else { return REFUSED };
             for (key, record) in answers {
                 dedup::import(state, shard, &mut meta, key, record)?;
             }

@@ -36,6 +36,7 @@ use quoring_api::{
 pub use super::reclaim::RECLAIM_MAX_CELLS;
 use super::{
     AnyShard,
+    births::Forgotten,
     cell::{self, Header},
     cells::Cells,
     changes::{self, Origin, Recorder},
@@ -92,25 +93,37 @@ impl CommandRun {
         self.shard
     }
 
-    /// Applies the next command.
+    /// Applies the next command. [`Reply`] cannot say that an answer is forgotten, so that is `KeyReused`
+    /// here.
     pub fn apply<S: State + ?Sized>(
         &mut self,
         state: &mut S,
         command: &Command<impl AsRef<str>, impl AsRef<[u8]>>,
         stamp: EntryTime,
     ) -> Result<Reply, Fatal> {
+        Ok(self.apply_command(state, command, None, stamp)?.unwrap_or(Reply::KeyReused))
+    }
+
+    /// Applies the next command, which may have a [birth](super::births).
+    pub(crate) fn apply_command<S: State + ?Sized>(
+        &mut self,
+        state: &mut S,
+        command: &Command<impl AsRef<str>, impl AsRef<[u8]>>,
+        birth: Option<Timestamp>,
+        stamp: EntryTime,
+    ) -> Result<Result<Reply, Forgotten>, Fatal> {
         let shard = self.shard;
         let mut meta = self.meta.map_or_else(|| Meta::read(state, shard), Ok)?;
         let position = |row: &str| shard.partitioner.position(row);
         let mut rows = command.writes.iter().map(|write| write.row.as_ref());
         if meta.key_range.is_some() && !rows.all(|row| meta.owns(position(row))) {
-            return Ok(Reply::WrongShard);
+            return Ok(Ok(Reply::WrongShard));
         }
         let now = meta.advance(stamp);
         if meta.frozen.is_some() && !command.writes.is_empty() {
             // The time counts all the same: the leader relies on a confirmed one that is applied.
             self.meta = Some(meta);
-            return Ok(Reply::WrongShard);
+            return Ok(Ok(Reply::WrongShard));
         }
         dedup::expire_records(state, shard, &mut meta, dedup::EXPIRE_MAX_RECORDS)?;
         let previous = match &command.idempotency_key {
@@ -120,9 +133,11 @@ impl CommandRun {
         let known = previous.as_ref().map(|previous| previous.of(command));
         let passed_lock = leases::passed_lock(state, shard, &meta, &command.writes)?;
         let reply = match known {
-            Some(dedup::Replay::All(reply)) => reply,
+            Some(dedup::Replay::All(reply)) => Ok(reply),
+            Some(dedup::Replay::Stripped) => Err(Forgotten),
+            _ if meta.may_have_forgotten(birth) => Err(Forgotten),
             _ if passed_lock.is_none() && txn::any_locked(state, shard, &meta, &command.writes, None)? => {
-                Reply::Locked
+                Ok(Reply::Locked)
             }
             known => {
                 let mut results = match known {
@@ -153,10 +168,10 @@ impl CommandRun {
                     let is_kept = |result: &WriteResult| !is_revised || *result != WriteResult::OverQuota;
                     if written.is_empty() || written.iter().any(is_kept) {
                         let kept = rows.zip(&written).filter(|(_, result)| is_kept(result));
-                        dedup::save(state, shard, &mut meta, idempotency_key, previous, kept)?;
+                        dedup::save(state, shard, &mut meta, (idempotency_key, birth), previous, kept)?;
                     }
                 }
-                Reply::Done(written)
+                Ok(Reply::Done(written))
             }
         };
         self.meta = Some(meta);
@@ -164,17 +179,19 @@ impl CommandRun {
     }
 
     /// Applies the next step of a transaction, and adds to `events` what has changed.
-    pub(super) fn apply_step<S: State + ?Sized>(
+    pub(crate) fn apply_step<S: State + ?Sized>(
         &mut self,
         state: &mut S,
         step: &Step<impl AsRef<str>, impl AsRef<[u8]>>,
+        birth: Option<Timestamp>,
         stamp: EntryTime,
         events: &mut Vec<TxnEvent>,
-    ) -> Result<Reply, Fatal> {
+    ) -> Result<Result<Reply, Forgotten>, Fatal> {
         let mut meta = self.meta.map_or_else(|| Meta::read(state, self.shard), Ok)?;
         meta.advance(stamp);
         let extended = (step, &Extension::default());
-        let (reply, _) = txn::apply(state, self.shard, &mut meta, &mut self.recorder, extended, events)?;
+        let (reply, _) =
+            txn::apply(state, self.shard, &mut meta, &mut self.recorder, extended, birth, events)?;
         self.meta = Some(meta);
         Ok(reply)
     }
@@ -184,16 +201,17 @@ impl CommandRun {
         &mut self,
         state: &mut S,
         (mut step, extension): (Step, Extension),
+        birth: Option<Timestamp>,
         stamp: EntryTime,
         events: &mut Vec<TxnEvent>,
-    ) -> Result<(Reply, Found), Fatal> {
+    ) -> Result<(Result<Reply, Forgotten>, Found), Fatal> {
         let mut meta = self.meta.map_or_else(|| Meta::read(state, self.shard), Ok)?;
         let now = meta.advance(stamp);
         if meta.expiry_entries > 0 {
             extension.keep_ttls(state, self.shard.partitioner, now, &mut step)?;
         }
         let reply =
-            txn::apply(state, self.shard, &mut meta, &mut self.recorder, (&step, &extension), events)?;
+            txn::apply(state, self.shard, &mut meta, &mut self.recorder, (&step, &extension), birth, events)?;
         self.meta = Some(meta);
         Ok(reply)
     }

@@ -201,6 +201,7 @@ pub fn apply(
             // A jump means that the target may have served, and watchers may have seen its changes.
             if version > meta.version {
                 changes::end_all(state, shard.group, &mut meta)?;
+                meta.note_lost_history(stamp.at);
             }
             etcd::jump_to(state, shard, &mut meta, version)?;
             meta.frozen = None;

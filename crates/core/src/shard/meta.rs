@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AnyShard, keys,
+    record_bounds::Births,
     view::{Fatal, State, View},
 };
 
@@ -26,6 +27,8 @@ const WATCHED_FORMAT: u8 = 6;
 const REVISED_FORMAT: u8 = 7;
 /// The format once [`Ranged`] differs from its default, which takes cluster version 12.
 const RANGED_FORMAT: u8 = 8;
+/// The format once the shard keeps [`Births`], which takes cluster version 13.
+const BIRTHS_FORMAT: u8 = 9;
 
 /// The shard's counters and bounds. Snapshots carry them like any other key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,6 +76,8 @@ pub(super) struct Meta {
     pub(super) revised: Revised,
     #[serde(skip)]
     pub(super) ranged: Ranged,
+    #[serde(skip)]
+    pub(super) births: Option<Births>,
 }
 
 /// The counters of the [ranges](super::ranges) of transactions.
@@ -171,6 +176,7 @@ impl Default for Meta {
             watched: Watched::default(),
             revised: Revised::default(),
             ranged: Ranged::default(),
+            births: None,
         }
     }
 }
@@ -212,6 +218,17 @@ impl Meta {
                     ..meta
                 },
             ),
+            Some(&BIRTHS_FORMAT) => format::decode::<BIRTHS_FORMAT, (Self, _, _, _, _, _, _)>(bytes).map(
+                |(meta, frozen, txn_and_index, watched, revised, ranged, births)| Self {
+                    frozen,
+                    txn_and_index,
+                    watched,
+                    revised,
+                    ranged,
+                    births,
+                    ..meta
+                },
+            ),
             _ => format::decode::<FORMAT, Self>(bytes),
         };
         let meta = meta.map_err(|e| Fatal(format!("read the shard's counters: {e}")))?;
@@ -229,6 +246,15 @@ impl Meta {
 
     pub(super) fn write(&self, state: &mut (impl State + ?Sized), shard: AnyShard) {
         let bytes = match self.frozen {
+            _ if self.births.is_some() => format::encode::<BIRTHS_FORMAT>(&(
+                self,
+                self.frozen,
+                self.txn_and_index,
+                self.watched,
+                self.revised,
+                self.ranged,
+                self.births,
+            )),
             _ if self.ranged != Ranged::default() => format::encode::<RANGED_FORMAT>(&(
                 self,
                 self.frozen,
@@ -374,6 +400,7 @@ mod tests {
             watched: Watched::default(),
             revised: Revised::default(),
             ranged: Ranged::default(),
+            births: None,
         };
         let shard = AnyShard { group: GroupId(1), partitioner: AnyPartitioner::Xxh3 };
         let empty: BTreeMap<Vec<u8>, bytes::Bytes> = BTreeMap::new();
@@ -432,6 +459,12 @@ mod tests {
         let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
         check(&written, &format!("08 | {older} | 00*9 | 00*5 | 05 01"));
         assert_eq!(Meta::read(&state, shard).unwrap(), Meta { ranged, ..meta });
+        let limits = crate::shard::births::RecordLimits::new(4, 5);
+        let births = Some(Births { floor: Some(Timestamp(2)), next_to_strip: 3, limits });
+        Meta { births, ..meta }.write(&mut state, shard);
+        let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
+        check(&written, &format!("09 | {older} | 00*9 | 00*5 | 00 00 | 01 | 01 02 | 03 | 04 05"));
+        assert_eq!(Meta::read(&state, shard).unwrap(), Meta { births, ..meta });
     }
 
     /// Damaged counters would otherwise overflow.

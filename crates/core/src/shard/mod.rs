@@ -6,6 +6,8 @@
 
 use quoring_api::{ids::GroupId, partitioner::AnyPartitioner};
 
+#[doc(hidden)]
+pub mod births;
 pub mod cell;
 pub mod changes;
 pub mod consul;
@@ -35,6 +37,7 @@ mod dedup;
 mod draft;
 mod meta;
 mod reclaim;
+mod record_bounds;
 mod recover;
 mod released;
 mod scan;

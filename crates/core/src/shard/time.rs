@@ -16,7 +16,7 @@
 use quoring_api::command::{EntryTime, Timestamp};
 
 use super::{
-    AnyShard, changes, keys,
+    AnyShard, births, changes, keys,
     meta::Meta,
     view::{Fatal, State, View},
 };
@@ -93,6 +93,7 @@ pub fn reset_time(
     if back_ms > 0 {
         meta.last_time = stamp.at;
         meta.confirmed_at = meta.confirmed_at.min(stamp.at);
+        births::set_back(state, shard, &mut meta)?;
         // Cells reappear without an event.
         changes::end_all(state, shard.group, &mut meta)?;
         if meta.expiry_entries > 0 {

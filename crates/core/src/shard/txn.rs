@@ -65,6 +65,7 @@ use quoring_api::{
 
 use super::{
     AnyShard,
+    births::Forgotten,
     cell::Header,
     cells::Cells,
     changes::{Origin, Recorder},
@@ -134,16 +135,22 @@ pub(super) fn apply<S: State + ?Sized>(
     meta: &mut Meta,
     recorder: &mut Recorder,
     (step, extension): (&Step<impl AsRef<str>, impl AsRef<[u8]>>, &Extension),
+    birth: Option<Timestamp>,
     events: &mut Vec<TxnEvent>,
-) -> Result<(Reply, Found), Fatal> {
+) -> Result<(Result<Reply, Forgotten>, Found), Fatal> {
     let ((first, last), found) = (extension.span(step, shard.partitioner), Found::default());
     if meta.frozen.is_some() || !meta.owns(first) || !meta.owns(last) {
-        return Ok((Reply::WrongShard, found));
+        return Ok((Ok(Reply::WrongShard), found));
     }
-    let mut participant = Participant { state, shard, meta, recorder, events, extension, found };
+    let mut participant = Participant { state, shard, meta, recorder, events, extension, birth, found };
     let reply = match step {
         Step::Prepare { id, writes, .. } => participant.prepare(*id, writes),
         Step::Commit { id, writes, others, idempotency_key } => {
+            if let Some(key) = idempotency_key
+                && let Some(reply) = participant.recall(key)?
+            {
+                return Ok((reply, participant.found));
+            }
             participant.commit(*id, writes, others, idempotency_key.as_ref())
         }
         Step::Resolve { id, rows, is_committed } => participant.resolve(*id, rows, *is_committed),
@@ -156,7 +163,7 @@ pub(super) fn apply<S: State + ?Sized>(
             Ok(Reply::Step(StepReply::Done))
         }
     };
-    Ok((reply?, participant.found))
+    Ok((Ok(reply?), participant.found))
 }
 
 struct Participant<'a, S: ?Sized> {
@@ -166,6 +173,7 @@ struct Participant<'a, S: ?Sized> {
     recorder: &'a mut Recorder,
     events: &'a mut Vec<TxnEvent>,
     extension: &'a Extension,
+    birth: Option<Timestamp>,
     /// The outcome of the ranges, which goes with the reply.
     found: Found,
 }
@@ -241,6 +249,24 @@ impl<S: State + ?Sized> Participant<'_, S> {
         ranges::intents::add(self.state, self.shard.group, self.meta, intents.collect())
     }
 
+    /// Returns the reply to a transaction that may have been here before. This precedes all conditions, which
+    /// the transaction's own first commit may have made false.
+    fn recall(&mut self, key: &IdempotencyKey) -> Result<Option<Result<Reply, Forgotten>>, Fatal> {
+        Ok(match dedup::find(self.state, self.shard, key, self.meta)? {
+            Some(dedup::Previous::Record(record)) if record.is_stripped => Some(Err(Forgotten)),
+            Some(dedup::Previous::Record(record)) => {
+                let (results, found) = record.into_results();
+                self.found = found;
+                Some(Ok(Reply::Step(StepReply::Repeated(results))))
+            }
+            Some(dedup::Previous::KeyReused(_)) => Some(Ok(Reply::KeyReused)),
+            // No gateway gives a transaction a slot.
+            Some(dedup::Previous::Superseded { .. }) | None => {
+                self.meta.may_have_forgotten(self.birth).then_some(Err(Forgotten))
+            }
+        })
+    }
+
     fn commit(
         &mut self,
         id: TxnId,
@@ -248,18 +274,6 @@ impl<S: State + ?Sized> Participant<'_, S> {
         others: &Others<impl AsRef<str>>,
         idempotency_key: Option<&IdempotencyKey>,
     ) -> Result<Reply, Fatal> {
-        if let Some(key) = idempotency_key {
-            match dedup::find(self.state, self.shard, key, self.meta)? {
-                Some(dedup::Previous::Record(record)) => {
-                    let (results, found) = record.into_results();
-                    self.found = found;
-                    return Ok(Reply::Step(StepReply::Repeated(results)));
-                }
-                Some(dedup::Previous::KeyReused) => return Ok(Reply::KeyReused),
-                // No gateway gives a transaction a slot.
-                Some(dedup::Previous::Superseded { .. }) | None => {}
-            }
-        }
         let results = if others.results.iter().any(is_failed_condition) {
             vec![WriteResult::Skipped; writes.len()]
         } else if !self.extension.found.is_accepted() {
@@ -352,7 +366,8 @@ impl<S: State + ?Sized> Participant<'_, S> {
         if !results.iter().all(is_applied) || !self.found.is_accepted() {
             skip_applied(&mut results);
         }
-        dedup::save_transaction(self.state, self.shard, self.meta, key, home, (results, self.found.clone()))
+        let outcome = (results, self.found.clone());
+        dedup::save_transaction(self.state, self.shard, self.meta, (key, self.birth), home, outcome)
     }
 
     fn resolve(&mut self, id: TxnId, rows: &[impl AsRef<str>], is_committed: bool) -> Result<Reply, Fatal> {

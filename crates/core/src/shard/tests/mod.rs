@@ -1,5 +1,6 @@
 //! Tests that reach each named bound of the shard machine.
 
+mod births;
 mod revised;
 pub(super) mod ring;
 

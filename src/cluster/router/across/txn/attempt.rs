@@ -48,6 +48,7 @@ use super::{
     participants::{ExtendedDecision, KeyClaim, Part, Participants, Rows, may_change},
 };
 use crate::cluster::{
+    error_text::{forgotten, is_forgotten},
     replica::waiting::URGENT_AGE_MS,
     router::across::{MAX_PARALLEL_SHARDS, batch::WriteError},
     rpc::shard::{Covered, UNEXPECTED_REPLY},
@@ -291,6 +292,7 @@ impl<'a, S: Participants> Attempt<'a, S> {
             (AnyReply::Added(AddedReply::Step(reply, found)), covered) => {
                 Ok((Reply::Step(reply), found, covered))
             }
+            (AnyReply::Added(AddedReply::Forgotten), _) => Err(forgotten()),
             _ => Err(Error::Unknown(UNEXPECTED_REPLY.into())),
         }
     }
@@ -377,6 +379,8 @@ impl<'a, S: Participants> Attempt<'a, S> {
             }
             Ok((Reply::Locked, ..)) => return Err(Failure::Conflict),
             Ok((Reply::KeyReused, ..)) => return Err(Failure::Final(WriteError::KeyReused)),
+            // The home has refused this attempt, so its intents can go at once.
+            Err(error) if is_forgotten(&error) => return Err(Failure::Final(WriteError::Failed(error))),
             Ok(_) => Error::Unknown(UNEXPECTED_REPLY.into()),
             Err(error) => error,
         };
@@ -410,6 +414,7 @@ impl<'a, S: Participants> Attempt<'a, S> {
                 Some(Ok(self.repeat(other_parts, results, found, covered)))
             }
             Ok((Reply::KeyReused, ..)) => Some(Err(Failure::Final(WriteError::KeyReused))),
+            Err(error) if is_forgotten(&error) => Some(Err(Failure::Final(WriteError::Failed(error)))),
             _ => None,
         }
     }
