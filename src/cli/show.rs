@@ -135,7 +135,19 @@ pub(super) fn last_backup(status: &ScheduleStatus) -> Result<(), Failure> {
         Some(schedule) => format!("scheduled every {}", schedule.every),
         None => "no schedule".to_owned(),
     };
-    print_line(&format!("\nlast good backup: {} ({schedule})", printable::line(&last)))
+    print_line(&format!("\nlast good backup: {} ({schedule})", printable::line(&last)))?;
+    reach(status).map_or(Ok(()), |reach| print_line(&format!("a restore can go {}", printable::line(&reach))))
+}
+
+/// Returns how far back the scheduled backups reach.
+pub(super) fn reach(status: &ScheduleStatus) -> Option<String> {
+    let since = status.restorable_since.as_ref()?;
+    Some(match status.unrestorable {
+        0 => format!("back to {since}"),
+        lost => {
+            format!("back to {since}; {} within --keep cannot be restored", words::counted(lost, "backup"))
+        }
+    })
 }
 
 /// Prints one finding for each cause, with its further effects and its remedy.

@@ -310,7 +310,7 @@ pub(super) static ROUTES: &[Route] = &[
         op(Get, "Show the schedule and the last good backup", run!(backups::schedule), Observe, Reads)
             .with(&[], Nothing, Shows(of::<ScheduleStatus>), &[200]),
         op(Put, "Set the schedule, and start a backup", run!(backups::set_schedule), Root, ChangesAsParsed)
-            .with(&[DryRun], Json(of::<BackupSchedule>), Shows(of::<ScheduleStatus>), &[200, 409]),
+            .with(&[Confirm, DryRun], Json(of::<BackupSchedule>), Shows(of::<ScheduleStatus>), &[200, 409]),
         op(Delete, "End the schedule, and keep its backups", run!(backups::end_schedule), Root, Changes)
             .with(&[DryRun], Nothing, Shows(of::<ScheduleStatus>), &[200, 409]),
     ]),

@@ -32,7 +32,7 @@ use crate::{
         rpc::{
             self, EncodedCall, Rpc as _,
             auth::PrepareAuth,
-            backup::{EndHolds, Mark, ReadPin, ReleasePins, RenewPins, TryDestination},
+            backup::{EndHolds, Mark, ReadPin, ReleasePins, RenewPins, TryDestination, TryWithoutPruning},
             coordinator::{Admit, GetBootstrapState, RequestPromise},
             load::{ReadCounters, SampleRequests},
             merge::{FillTarget, FreezeSource, FreezeWithFloor, StartTarget, WeighSource},
@@ -198,6 +198,10 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         EndHolds(request) => backup::replica::end_holds(node, request, deadline).await,
         ReadPin(request) => backup::replica::read_pin(node, request).await,
         TryDestination(trial) => Ok(roles.require_coordinator()?.destinations.try_here(trial, deadline).await),
+        TryWithoutPruning(TryWithoutPruning(mut trial)) => {
+            trial.policy.never_prunes = true;
+            Ok(roles.require_coordinator()?.destinations.try_here(trial, deadline).await)
+        },
         RenewPins(RenewPins(pin)) => {
             node.pins().renew(pin);
             Ok(())

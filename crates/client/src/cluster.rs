@@ -262,6 +262,17 @@ impl Client {
         self.operation(Method::PUT, backups().segment("schedule")).with_body(&json!(schedule))
     }
 
+    /// Works as [`Client::set_backup_schedule`], and may confirm a finding. It is not for programs.
+    #[doc(hidden)]
+    pub fn confirm_backup_schedule(
+        &self,
+        schedule: &BackupSchedule,
+        finding: Option<String>,
+    ) -> Operation<'_, ScheduleStatus> {
+        self.operation(Method::PUT, backups().segment("schedule").query(&[("confirm", finding)]))
+            .with_body(&json!(schedule))
+    }
+
     /// Ends the schedule of backups. Its backups stay.
     pub fn end_backup_schedule(&self) -> Operation<'_, ScheduleStatus> {
         self.operation(Method::DELETE, backups().segment("schedule"))

@@ -1,6 +1,7 @@
 //! `quoring backup`: makes and inspects backups.
 
 mod jobs;
+mod list;
 mod schedule;
 
 use clap::{Args, Subcommand};
@@ -20,7 +21,7 @@ use super::{
     quoring backup create /backups/tuesday --incremental-of /backups/monday\n  \
     quoring backup create s3://bucket/monday --key-file /etc/quoring/backup.key\n  \
     quoring backup schedule /backups/hourly --every 1h --keep 14d\n  \
-    quoring backup list")]
+    quoring backup list /backups/hourly")]
 pub(super) struct Backup {
     #[command(subcommand)]
     command: BackupCommand,
@@ -34,12 +35,7 @@ enum BackupCommand {
     Schedule(schedule::Schedule),
     Verify(inspect::Verify),
     Show(inspect::Show),
-    /// List the backups that the cluster has made or is making
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    List(list::List),
     /// Cancel a running backup
     Cancel {
         /// The backup's id
@@ -64,7 +60,7 @@ impl Backup {
             BackupCommand::Show(show) => show.run(),
             BackupCommand::Create(create) => block_on(create.run(&client()?)),
             BackupCommand::Schedule(schedule) => block_on(schedule.run(&client()?)),
-            BackupCommand::List { json } => block_on(jobs::list(&client()?, json)),
+            BackupCommand::List(list) => block_on(list.run(&self.connection)),
             BackupCommand::Cancel { id, dry_run } => block_on(jobs::cancel(&client()?, &id, &dry_run)),
             BackupCommand::Forget { id, dry_run } => block_on(jobs::forget(&client()?, &id, &dry_run)),
         }

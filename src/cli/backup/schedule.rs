@@ -14,16 +14,23 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::jobs::{self, JOB_POLL_INTERVAL, JOB_SILENCE_TIMEOUT};
-use crate::cli::{
-    exit::{Failure, print_line},
-    hints,
-    operations::review::DryRun,
+use crate::{
+    cli::{
+        exit::{Failure, print_line},
+        hints,
+        operations::review::{self, DryRun},
+        restore::question,
+        show::reach,
+    },
+    cluster::diagnosis::words,
+    runtime::backup::scheduled::Concern,
 };
 
 /// Take backups on a schedule and prune old ones, or show the schedule
 ///
 /// The coordinators' leader writes the backups, so every coordinator needs the destination and the key file.
-/// Options that you omit keep their values. Each change starts a backup at once.
+/// Options that you omit keep their values, even after --off. Each change starts a backup at once. A change
+/// that deletes backups says how many, and asks at a terminal.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     quoring backup schedule /mnt/backups --every 1h --keep 14d\n  \
@@ -44,16 +51,32 @@ pub(super) struct Schedule {
     /// Encrypt with the key in this file
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
+    /// Stop encrypting new backups
+    #[arg(long, conflicts_with = "key_file")]
+    no_encryption: bool,
+    /// Never delete a backup, so that the nodes need no permission to; --keep then says which must exist
+    #[arg(long)]
+    no_prune: bool,
+    /// Delete old backups again, after --no-prune
+    #[arg(long, conflicts_with = "no_prune")]
+    prune: bool,
+    /// End the finding about a changed key, a gap among the backups, or foreign backups
+    #[arg(long, value_name = "FINDING", value_parser = Concern::NAMES)]
+    confirm: Option<String>,
+    /// Do not ask before backups are deleted
+    #[arg(long, short)]
+    yes: bool,
     /// Maximum bytes to read per second, such as 8MiB; 0B returns to a limit on CPU time
     #[arg(long, value_name = "SIZE", value_parser = parse_size_bytes)]
     bytes_per_second: Option<u64>,
     /// Take a backup now, and wait until it is verified
     #[arg(long)]
     now: bool,
-    /// Start the paused schedule of a restored cluster
+    /// Start a schedule that is off, or paused after a restore
     #[arg(long)]
     resume: bool,
-    /// End the schedule, and keep its backups
+    /// End the schedule, and keep its backups and its options
+    #[arg(conflicts_with_all = ["no_encryption", "no_prune", "prune", "confirm"])]
     #[arg(long, conflicts_with_all = ["to", "every", "keep", "key_file", "bytes_per_second", "now", "resume"])]
     off: bool,
     /// Print JSON
@@ -65,14 +88,13 @@ pub(super) struct Schedule {
 
 impl Schedule {
     pub(super) async fn run(self, client: &Client) -> Result<(), Failure> {
-        let has_text = [&self.to, &self.every, &self.keep].iter().any(|text| text.is_some());
+        let has_text = [&self.to, &self.every, &self.keep, &self.confirm].iter().any(|text| text.is_some());
         let status = if self.off {
             self.dry_run.run(client.end_backup_schedule()).await?
         } else if has_text
             || self.key_file.is_some()
             || self.bytes_per_second.is_some()
-            || self.now
-            || self.resume
+            || [self.now, self.resume, self.prune, self.no_prune, self.no_encryption].contains(&true)
         {
             Box::pin(self.set(client)).await?
         } else {
@@ -96,28 +118,61 @@ impl Schedule {
             )));
         }
         let present = client.backup_schedule().await?;
-        let schedule = match present.schedule {
-            Some(_) if present.paused && !self.resume && self.to.is_none() => {
+        let is_stopped = !self.resume && self.to.is_none();
+        let last = match (present.schedule, present.remembered) {
+            (Some(_), _) if present.paused && is_stopped => {
                 return Err(Failure::Failed(
                     "the schedule is paused; add --resume, or name a destination".into(),
                 ));
             }
-            Some(old) => {
-                let new = self.applied_to(old.clone())?;
-                if parse_duration_ms(&new.keep).ok() < parse_duration_ms(&old.keep).ok() && new.to == old.to {
-                    eprintln!(
-                        "warning: a shorter --keep deletes the backups that are older than {}",
-                        new.keep
-                    );
-                }
-                new
+            (None, Some(_)) if is_stopped => {
+                return Err(Failure::Failed(
+                    "the cluster has no schedule; add --resume, or name a destination".into(),
+                ));
             }
-            None if self.to.is_some() => self.applied_to(BackupSchedule::new(""))?,
-            None => return Err(Failure::Failed("the cluster has no schedule; name a destination".into())),
+            (Some(last), _) | (None, Some(last)) => last,
+            (None, None) if self.to.is_some() => {
+                let mut first = BackupSchedule::new("");
+                // Below cluster version 13, only the jobs remain of a schedule that is off.
+                if let Some(job) = present.last_good.filter(|job| job.is_scheduled()) {
+                    first.key_file = job.key_file;
+                    if self.keep.is_none() {
+                        eprintln!("warning: the earlier --keep is not known, so it is now {}", first.keep);
+                    }
+                }
+                first
+            }
+            (None, None) => {
+                return Err(Failure::Failed("the cluster has no schedule; name a destination".into()));
+            }
         };
-        let Some(status) = self.dry_run.run(client.set_backup_schedule(&schedule)).await? else {
-            return Ok(None);
-        };
+        let schedule = self.applied_to(last.clone())?;
+        let operation = || client.confirm_backup_schedule(&schedule, self.confirm.clone());
+        let mut doubt = None;
+        if self.dry_run.is_set || schedule != last || self.confirm.is_some() {
+            let mut plan = review::accepted(operation().dry_run().await?)?;
+            // The first action is the schedule, and each further one deletes a backup.
+            let deletions = plan.orders.split_off(plan.orders.len().min(1));
+            if self.dry_run.is_set {
+                deletions.iter().try_for_each(|action| print_line(&printable::line(action)))?;
+                return review::print_dry_run(&plan);
+            }
+            // Every plan has one risk. Another one without deletions is a destination that could not be read.
+            if let ([risk, _], [], true) = (&plan.preview.risks[..], &deletions[..], schedule.to == last.to) {
+                let risk = doubt.insert(printable::line(risk).into_owned());
+                if let Some(mut terminal) = question::terminal().filter(|_| !self.yes)
+                    && !question::confirms(
+                        &mut terminal,
+                        &format!("This change may delete backups, as {risk}. Continue?"),
+                    )
+                {
+                    return Err(Failure::Failed("not confirmed; nothing was changed".into()));
+                }
+            }
+            self.agree(&last, &schedule, deletions.len())?;
+        }
+        let status = operation().run().await?;
+        doubt.inspect(|risk| eprintln!("warning: this change may delete backups, as {risk}"));
         for addr in status.unchecked.iter().map(|addr| printable::line(addr)) {
             eprintln!("warning: the coordinator {addr} does not answer, so it has not tried the destination");
         }
@@ -129,12 +184,41 @@ impl Schedule {
         Ok(Some(client.backup_schedule().await?))
     }
 
+    /// Makes sure that somebody has chosen to delete this many backups.
+    fn agree(&self, last: &BackupSchedule, next: &BackupSchedule, count: usize) -> Result<(), Failure> {
+        let (keep, is_same_place) = (&next.keep, next.to == last.to);
+        if count == 0 {
+            let is_shorter = parse_duration_ms(keep).ok() < parse_duration_ms(&last.keep).ok();
+            if is_shorter && is_same_place && next.prune != Some(false) {
+                eprintln!("warning: a shorter --keep deletes the backups that are older than {keep}");
+            }
+            return Ok(());
+        }
+        let loss =
+            format!("deletes {} older than {keep}, which --dry-run lists", words::counted(count, "backup"));
+        let is_agreed = match question::terminal().filter(|_| !self.yes) {
+            Some(mut terminal) => {
+                question::confirms(&mut terminal, &format!("This change {loss}. Continue?"))
+            }
+            None => {
+                eprintln!("warning: this change {loss}");
+                // The default, or the option of another destination, is nobody's choice for these backups.
+                self.yes || is_same_place || self.keep.is_some()
+            }
+        };
+        is_agreed.then_some(()).ok_or_else(|| {
+            Failure::Failed("nothing was changed; choose a --keep, or confirm with --yes".into())
+        })
+    }
+
     /// Returns a schedule with the options that were given.
     fn applied_to(&self, mut schedule: BackupSchedule) -> Result<BackupSchedule, Failure> {
         schedule.to = self.to.clone().unwrap_or(schedule.to);
         schedule.every = self.every.clone().unwrap_or(schedule.every);
         schedule.keep = self.keep.clone().unwrap_or(schedule.keep);
-        schedule.key_file = self.key_file.clone().map(jobs::absolute).or(schedule.key_file);
+        schedule.key_file =
+            self.key_file.clone().map(jobs::absolute).or(schedule.key_file).filter(|_| !self.no_encryption);
+        schedule.prune = (self.prune || self.no_prune).then_some(self.prune).or(schedule.prune);
         schedule.bytes_per_second = self.bytes_per_second.map_or(schedule.bytes_per_second, NonZeroU64::new);
         BackupPolicy::parse(&schedule)
             .map_err(|error| Failure::Usage(format!("invalid schedule: {error}")))?;
@@ -158,14 +242,16 @@ async fn first_job(client: &Client, since: &str) -> Result<Job, Failure> {
 }
 
 fn show(status: &ScheduleStatus) -> Result<(), Failure> {
-    let schedule = status.schedule.as_ref();
+    let schedule = status.schedule.as_ref().or(status.remembered.as_ref());
+    let plan = schedule.map(|it| {
+        let off = if status.schedule.is_none() { "none; it was " } else { "" };
+        let pruning = if it.prune == Some(false) { ", never pruned" } else { "" };
+        format!("{off}every {}, kept for {}{pruning}", it.every, it.keep)
+    });
     let age = humantime::format_duration(Duration::from_secs(status.last_good_age_seconds.unwrap_or(0)));
     let rate = schedule.and_then(|it| it.bytes_per_second).map(|rate| display_size_bytes(rate.get()) + "/s");
     let lines = [
-        (
-            "schedule",
-            Some(schedule.map_or("none".into(), |it| format!("every {}, kept for {}", it.every, it.keep))),
-        ),
+        ("schedule", Some(plan.unwrap_or("none".into()))),
         ("destination", schedule.map(|it| it.to.clone())),
         ("key file", schedule.map(|it| it.key_file.clone().unwrap_or("none (not encrypted)".into()))),
         ("rate", rate),
@@ -173,6 +259,7 @@ fn show(status: &ScheduleStatus) -> Result<(), Failure> {
             "last good",
             Some(status.last_good.as_ref().map_or("none".into(), |job| format!("{age} ago, {}", job.to))),
         ),
+        ("restorable", reach(status)),
         ("running", status.running.as_ref().map(|job| format!("since {} on {}", job.started, job.node))),
         ("next", status.next.clone()),
         ("overdue", status.overdue.then(|| "yes".into())),

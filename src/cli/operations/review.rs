@@ -145,7 +145,7 @@ pub(in crate::cli) fn accepted(plan: ChangePlan) -> Result<ChangePlan, Failure> 
     }
 }
 
-fn print_dry_run<T>(plan: &ChangePlan) -> Result<Option<T>, Failure> {
+pub(in crate::cli) fn print_dry_run<T>(plan: &ChangePlan) -> Result<Option<T>, Failure> {
     print(plan)?;
     print_line("dry run: nothing was changed").map(|()| None)
 }

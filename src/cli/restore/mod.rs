@@ -3,7 +3,7 @@
 pub(super) mod inspect;
 mod keyspace;
 mod progress;
-mod question;
+pub(super) mod question;
 mod report;
 mod source;
 mod time;

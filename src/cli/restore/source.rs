@@ -6,14 +6,19 @@ use std::{
 };
 
 use clap::Args;
+use indicatif::HumanBytes;
 use quoring_api::{command::Timestamp, ids::ClusterId, text::printable};
-use quoring_core::coordinator::status::rfc3339;
+use quoring_core::coordinator::{backups::chains::Name, status::rfc3339};
 
 use super::time;
 use crate::{
     cli::exit::Failure,
+    cluster::diagnosis::words,
     runtime::{
-        backup::{Backup, Error, Key, Location, scheduled_backups},
+        backup::{
+            Backup, Destination, Error, Key, Location,
+            scheduled::{Choice, Listed, State, Wanted, choose, has_begun_anew},
+        },
         clock::Clock,
     },
 };
@@ -28,9 +33,24 @@ pub(super) struct Source {
     /// '2030-01-31 13:05' (UTC), '2h ago' or now
     #[arg(long, value_name = "TIME", value_parser = time::parse, allow_hyphen_values = true)]
     at: Option<Timestamp>,
+    /// With --at: take only the backups of this cluster, as `quoring backup list DEST` shows it
+    #[arg(long, value_name = "CLUSTER", requires = "at", value_parser = parse_cluster)]
+    of_cluster: Option<u32>,
     /// The file with the backup's encryption key
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
+}
+
+fn parse_cluster(text: &str) -> Result<u32, &'static str> {
+    let tag = text.parse().map(|id| Name::tag(ClusterId(id))).or(u32::from_str_radix(text, 16));
+    tag.map_err(|_| "name a cluster by its id, or by the 8 hexadecimal digits in the names of its backups")
+}
+
+/// The running cluster that a backup is opened for.
+pub(super) struct Own {
+    pub(super) cluster: ClusterId,
+    /// The URL of its last good scheduled backup, which tells its backups from those of a copy of its disks.
+    pub(super) last_good: Option<String>,
 }
 
 pub(in crate::cli) fn failed(error: impl ToString) -> Failure {
@@ -55,7 +75,7 @@ impl Source {
     /// Opens the backup for a running cluster, whose own backups `--at` prefers.
     pub(super) async fn open_for(
         &self,
-        cluster: Option<ClusterId>,
+        own: Option<Own>,
         tell: fn(&str),
     ) -> Result<(Backup, Option<Key>), Failure> {
         let usage = |error: Error| Failure::Usage(error.to_string());
@@ -65,7 +85,8 @@ impl Source {
         if at > Clock::system().wall() {
             warn(&format!("{} is in the future; a time without an offset is in UTC", rfc3339(at)));
         }
-        let backup = Box::pin(open_newest(&from, key.as_ref(), at, cluster)).await?;
+        let wanted = Wanted { at, key: key.as_ref(), cluster: self.of_cluster, last_good: None };
+        let backup = Box::pin(open_newest(&from, wanted, own)).await?;
         let (place, moment) = (backup.chain()[0].0, rfc3339(backup.manifest().head.at));
         tell(&format!("using the backup {place} of {moment}, the newest up to {}", rfc3339(at)));
         Ok((backup, key))
@@ -75,7 +96,8 @@ impl Source {
 async fn open_one(from: &Location, key: Option<&Key>) -> Result<Backup, Failure> {
     let opened = Backup::open(from, key).await;
     if matches!(opened, Err(Error::Foreign | Error::Incomplete))
-        && Box::pin(scheduled_backups(from)).await.is_ok_and(|all| !all.is_empty())
+        && let Ok(destination) = Box::pin(Destination::open(from)).await
+        && destination.backups().await.is_ok_and(|all| !all.is_empty())
     {
         return Err(failed(
             "this is the destination of a schedule: choose a backup with --at TIME, or --at now",
@@ -85,42 +107,76 @@ async fn open_one(from: &Location, key: Option<&Key>) -> Result<Backup, Failure>
 }
 
 /// A damaged backup is an error, because the operator must decide whether older data will do.
-async fn open_newest(
-    from: &Location,
-    key: Option<&Key>,
-    at: Timestamp,
-    cluster: Option<ClusterId>,
-) -> Result<Backup, Failure> {
+async fn open_newest(from: &Location, mut wanted: Wanted<'_>, own: Option<Own>) -> Result<Backup, Failure> {
+    let at = wanted.at;
     let none = |why: String| Failure::NotFound(format!("{from} has no backup up to {}: {why}", rfc3339(at)));
-    let all = scheduled_backups(from).await.map_err(failed)?;
-    let Some((oldest, _)) = all.last() else {
-        return Err(none("no schedule has written there; name a single backup without --at".into()));
-    };
-    // A backup begins a little before its moment.
-    let mut earlier: Vec<_> = all.iter().filter(|(name, _)| name.begun <= at).collect();
+    let destination = Destination::open(from).await.map_err(failed)?;
+    let all = destination.backups().await.map_err(failed)?;
     // A copy that was restored for a drill may have left newer backups, with its test data.
-    if let Some(own) = cluster.filter(|own| earlier.iter().any(|(name, _)| name.is_of(*own))) {
-        earlier.retain(|(name, _)| name.is_of(own));
-    }
-    // A restored cluster continues the backups of its original. Clusters that take turns have different data.
-    let mut turns = earlier.chunk_by(|(one, _), (next, _)| one.cluster == next.cluster).map(|turn| turn[0]);
-    if let Some(((newest, one), (_, other))) = turns.next().zip(turns.next()) {
-        if turns.any(|(name, _)| name.cluster == newest.cluster) {
-            return Err(failed(format!("several clusters write there: name {one} or {other} without --at")));
-        }
-        warn(&format!("another cluster has also written there, most recently {other}"));
-    }
-    for (name, place) in earlier {
-        match Backup::open(place, key).await {
-            // The exact time in the name of a folder means that folder.
-            Ok(backup) if backup.manifest().head.at <= at || name.begun == at => return Ok(backup),
-            Ok(_) => {}
-            Err(Error::Incomplete | Error::Foreign) => {
-                warn(&format!("skipped {place}, which is not complete"))
+    if let Some(Own { cluster, last_good }) = own
+        && all.iter().any(|name| name.is_of(cluster) && name.begun <= at)
+        && (wanted.cluster.is_some() || !has_begun_anew(&destination, &all, Name::tag(cluster)).await)
+    {
+        wanted.cluster = wanted.cluster.or(Some(Name::tag(cluster)));
+        wanted.last_good = last_good.as_deref().and_then(Name::parse);
+        // No ledger misses the newest backup, but its cluster does.
+        if let Some((name, url)) = wanted.last_good.zip(last_good)
+            && wanted.cluster == Some(name.cluster)
+            && name.begun <= at
+            && !all.contains(&name)
+        {
+            if is_same_place(url.trim_end_matches(&name.to_string()), from) {
+                return Err(failed(format!(
+                    "the last good backup, {url}, was deleted; choose an earlier time"
+                )));
             }
-            Err(error) => return Err(failed(format!("{place}: {error}"))),
+            warn(&format!("the last good backup, {url}, is not in {from}"));
         }
     }
-    let state = if oldest.begun <= at { "none was complete by then, and " } else { "" };
-    Err(none(format!("{state}the oldest began at {}", rfc3339(oldest.begun))))
+    let considered = all.iter().filter(|name| wanted.cluster.is_none_or(|cluster| cluster == name.cluster));
+    let Some(oldest) = considered.map(|name| name.begun).min() else {
+        let whose = if all.is_empty() { "" } else { " of that cluster" };
+        return Err(none(format!("no schedule{whose} has written there; name a single backup without --at")));
+    };
+    match choose(&destination, &all, &wanted, warn).await.map_err(failed)? {
+        Choice::One(place) => Backup::open(&place, wanted.key).await.map_err(|error| {
+            let why = match error {
+                Error::Foreign => "the backup was deleted".to_owned(),
+                error => error.to_string(),
+            };
+            failed(format!("{place}: {why}; `quoring backup list DEST` shows the others"))
+        }),
+        Choice::Ambiguous(candidates) => {
+            let differ = candidates.iter().any(|it| it.cluster != candidates[0].cluster);
+            let choice = if differ { "add --of-cluster, or " } else { "" };
+            let candidates: Vec<_> = candidates.iter().map(candidate).collect();
+            Err(failed(format!(
+                "several clusters write there, so {choice}name one backup without --at: {}",
+                candidates.join("; or ")
+            )))
+        }
+        Choice::Nothing => {
+            let state = if oldest <= at { "none was complete by then, and " } else { "" };
+            Err(none(format!("{state}the oldest began at {}", rfc3339(oldest))))
+        }
+    }
+}
+
+fn is_same_place(url: &str, place: &Location) -> bool {
+    match (url.parse(), place) {
+        (Ok(Location::Path(one)), Location::Path(other)) => {
+            one.canonicalize().ok() == other.canonicalize().ok()
+        }
+        _ => url.trim_end_matches('/') == place.to_string().trim_end_matches('/'),
+    }
+}
+
+fn candidate(backup: &Listed) -> String {
+    let facts = [
+        backup.cluster_with_name().map(|cluster| format!("of the cluster {cluster}")),
+        backup.cells.map(|cells| words::counted(cells, "cell")),
+        backup.bytes.filter(|_| backup.base.is_none()).map(|bytes| HumanBytes(bytes).to_string()),
+        (backup.chain != State::Whole).then(|| backup.chain.name().to_owned()),
+    ];
+    format!("{} {}", backup.place, Vec::from_iter(facts.into_iter().flatten()).join(", "))
 }

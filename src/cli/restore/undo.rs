@@ -6,8 +6,9 @@ use std::{collections::BTreeSet, io::Write, path::Path};
 use clap::{ArgGroup, Args};
 use futures_util::FutureExt as _;
 use hyper::{Method, http::uri::PathAndQuery};
-use quoring_api::{bodies::cluster::NodeList, command::KV_TABLE, ids::ClusterId, text::printable};
+use quoring_api::{bodies::cluster::NodeList, command::KV_TABLE, text::printable};
 use quoring_client::{Request, Target};
+use quoring_core::coordinator::backups::{self, JobState};
 use quoring_core::shard::{consul, keys};
 
 use super::{
@@ -16,13 +17,14 @@ use super::{
     progress::{bar, progress, say},
     question::{confirms, terminal},
     report::{self, Tally},
-    source::{Source, failed, warn},
+    source::{Own, Source, failed, warn},
 };
 use crate::{
     cli::{
         exit::{Failure, print_line},
         show::counted,
     },
+    cluster::error_text::BACKUP_LOST,
     runtime::backup::Backup,
     tools::restore::{
         Error,
@@ -111,7 +113,7 @@ impl Undo {
         reach: impl Future<Output = Result<Target, Failure>>,
     ) -> Result<(), Failure> {
         let target = reach.shared();
-        let cluster = if source.has_time() { cluster_id(target.clone().await?).await? } else { None };
+        let cluster = if source.has_time() { own_cluster(target.clone().await?).await? } else { None };
         let ((mut backup, _), from) =
             (source.open_for(cluster, say).await?, self.table.as_deref().unwrap_or(into));
         if let Some(from) = &self.keyspace {
@@ -178,13 +180,21 @@ impl Undo {
     }
 }
 
-/// Returns the cluster's id, which any token may read. A node of 0.2.0 does not name it.
-async fn cluster_id(target: Target) -> Result<Option<ClusterId>, Failure> {
+/// Any token may read the cluster's id, but not its backups. A node of 0.2.0 does not name the id.
+async fn own_cluster(target: Target) -> Result<Option<Own>, Failure> {
     let request = &Request::new(Method::GET, PathAndQuery::from_static("/nodes"));
-    let listed = Box::pin(target.call(|client| async move { client.send(request.clone()).await }))
+    let listed = Box::pin(target.clone().call(|client| async move { client.send(request.clone()).await }))
         .await
         .map_err(failed)?;
-    Ok(serde_json::from_slice::<NodeList>(&listed.body).map_err(failed)?.cluster)
+    let cluster = serde_json::from_slice::<NodeList>(&listed.body).map_err(failed)?.cluster;
+    // Keys can be restored while the coordinators are down, so this is asked only once.
+    let jobs =
+        Box::pin(target.call(|client| async move { Ok(client.backups().await.unwrap_or_default()) })).await;
+    let was_good =
+        |job: &backups::Job| job.state == JobState::Done || job.error.as_deref() == Some(BACKUP_LOST);
+    let last_good =
+        jobs.into_iter().flatten().rfind(|job| job.is_scheduled() && was_good(job)).map(|job| job.to);
+    Ok(cluster.map(|cluster| Own { cluster, last_good }))
 }
 
 /// `elsewhere` is another table or datacenter in which the selection matches.

@@ -65,6 +65,9 @@ kinds! {
     SHARDS_UNDER_REPLICATED = "shards-under-replicated" Warning 0;
     BACKUP_FAILED = "backup-failed" Warning 0;
     BACKUP_OVERDUE = "backup-overdue" Warning 0;
+    BACKUPS_LOST = "backups-lost" Warning 0;
+    BACKUP_KEY_CHANGED = "backup-key-changed" Warning 0;
+    BACKUPS_FOREIGN = "backups-foreign" Warning 0;
     CERTIFICATE_EXPIRING = "certificate-expiring" Warning 0;
     CONNECTIONS_REFUSED = "connections-refused" Warning 0;
     LOG_LINES_DROPPED = "log-lines-dropped" Warning 0;

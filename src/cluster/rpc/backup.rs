@@ -28,6 +28,10 @@ calls! {
     240 GetSchedule => ScheduleStatus;
     241 SetSchedule => ScheduleStatus;
     242 TryDestination => Option<String>;
+    243 GetScheduleDetails => DetailedStatus;
+    244 ChangeSchedule => DetailedStatus;
+    245 PreviewSchedule => Vec<String>;
+    246 TryWithoutPruning => Option<String>;
 }
 
 leader_calls! {
@@ -37,6 +41,9 @@ leader_calls! {
     GetSchedule: None,
     // A repeat would start another backup.
     SetSchedule: NotIdempotent,
+    ChangeSchedule: NotIdempotent,
+    GetScheduleDetails: None,
+    PreviewSchedule: None,
 }
 
 /// Tells the leader of some shards to commit a mark in each, and to hold back their answers from there.
@@ -123,6 +130,47 @@ pub(crate) struct TryDestination {
     pub(crate) key: Option<[u8; 32]>,
 }
 
+/// Works as [`TryDestination`], for a schedule that never prunes. It needs cluster version 13.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TryWithoutPruning(pub(crate) TryDestination);
+
+/// Works as [`GetSchedule`]. It needs cluster version 13.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct GetScheduleDetails;
+
+/// Works as [`SetSchedule`]. It needs cluster version 13.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ChangeSchedule {
+    pub(crate) policy: Option<BackupPolicy>,
+    /// `None` leaves the pruning on or off.
+    pub(crate) prune: Option<bool>,
+    /// The name of a finding that the operator confirms.
+    pub(crate) confirm: Option<String>,
+}
+
+/// Asks for the backups that would be deleted because of a change, the oldest first.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PreviewSchedule(pub(crate) ChangeSchedule);
+
+/// A status as its JSON, which has the members that the released layout lacks.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub(crate) struct DetailedStatus(pub(crate) ScheduleStatus);
+
+impl TryFrom<String> for DetailedStatus {
+    type Error = serde_json::Error;
+
+    fn try_from(json: String) -> Result<Self, Self::Error> {
+        serde_json::from_str(&json).map(Self)
+    }
+}
+
+impl From<DetailedStatus> for String {
+    fn from(status: DetailedStatus) -> Self {
+        serde_json::json!(status.0).to_string()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -140,6 +188,15 @@ mod tests {
         let mut status = ScheduleStatus::default();
         (status.schedule, status.overdue, status.last_good_age_seconds) =
             (Some(policy.document()), true, Some(7));
+        let trial = TryDestination { policy: policy.clone(), probe: "p".into(), key: Some([9; 32]) };
+        let trial_text = format!("{policy_text} | 01 'p' | 01 09*32");
+        let change =
+            ChangeSchedule { policy: Some(policy.clone()), prune: Some(false), confirm: Some("key".into()) };
+        let change_text = format!("01 {policy_text} | 01 00 | 01 03 'key'");
+        let mut details = DetailedStatus(status.clone());
+        details.0.unrestorable = 2;
+        let json = crate::cluster::rpc::encode(&serde_json::json!(details.0).to_string());
+        let details_text = format!("{json:x}");
         let rows = [
             row(
                 Mark { pin, shards: vec![(group, key_range)] },
@@ -166,14 +223,13 @@ mod tests {
                 &Default::default(),
                 "00*11",
             ),
-            row(
-                TryDestination { policy, probe: "p".into(), key: Some([9; 32]) },
-                &format!("{policy_text} | 01 'p' | 01 09*32"),
-                &Some("e".into()),
-                "01 01 'e'",
-            ),
+            row(trial.clone(), &trial_text, &Some("e".into()), "01 01 'e'"),
+            row(GetScheduleDetails, "", &details, &details_text),
+            row(change.clone(), &change_text, &details, &details_text),
+            row(PreviewSchedule(change), &change_text, &vec!["n".into()], "01 01 'n'"),
+            row(TryWithoutPruning(trial), &trial_text, &None, "00"),
         ];
-        assert_eq!(rows, [224, 225, 226, 227, 228, 229, 230, 231, 240, 241, 242]);
+        assert_eq!(rows, [224, 225, 226, 227, 228, 229, 230, 231, 240, 241, 242, 243, 244, 245, 246]);
         assert_eq!(rows, METHODS, "a call without a row");
     }
 }

@@ -25,8 +25,12 @@ use tokio::time::Instant;
 
 use super::plans;
 use crate::{
+    cluster::diagnosis::words,
     cluster::rpc::{
-        backup::{ChangeBackup, ForgetBackup, GetBackups, GetSchedule, SetSchedule},
+        backup::{
+            ChangeBackup, ChangeSchedule, ForgetBackup, GetBackups, GetSchedule, GetScheduleDetails,
+            PreviewSchedule, SetSchedule,
+        },
         plans::DryRun,
     },
     http::{
@@ -42,7 +46,7 @@ use crate::{
             route::Needs,
         },
     },
-    runtime::backup::Location,
+    runtime::backup::{Location, scheduled::Concern},
 };
 
 /// The time for setting a schedule. It outlasts the first contact with S3, so that the error names a cause,
@@ -134,7 +138,37 @@ async fn forget(call: &Call, id: String) -> Result<Response, Problem> {
 
 /// `GET /backups/schedule`.
 pub(crate) async fn schedule(call: Call) -> Result<Response, Problem> {
-    response::json(&call.backend().coordinate(GetSchedule, call.deadline).await?)
+    response::json(&match call.require_version(ClusterVersion::BIRTHS) {
+        Ok(()) => call.backend().coordinate(GetScheduleDetails, call.deadline).await?.0,
+        Err(_) => call.backend().coordinate(GetSchedule, call.deadline).await?,
+    })
+}
+
+async fn change_schedule(
+    call: &Call,
+    change: ChangeSchedule,
+    deadline: Instant,
+) -> Result<Response, Problem> {
+    response::json(&match call.require_version(ClusterVersion::BIRTHS) {
+        Ok(()) => call.backend().coordinate(change, deadline).await?.0,
+        Err(_) => call.backend().coordinate(SetSchedule(change.policy), deadline).await?,
+    })
+}
+
+/// Answers the dry run of a schedule. Each backup that the change would delete is one further action.
+async fn preview_schedule(call: &Call, what: String, change: ChangeSchedule) -> Result<Response, Problem> {
+    let (mut preview, mut actions) = (Preview::accepted(call.backend().require_map()?.epoch), vec![what]);
+    match call.backend().coordinate(PreviewSchedule(change), Instant::now() + SET_SCHEDULE_TIMEOUT).await {
+        Ok(names) if names.is_empty() => {}
+        Ok(names) => {
+            preview.add_risk(format!("this change deletes {}", words::counted(names.len(), "backup")));
+            actions.extend(names.iter().map(|name| format!("delete {name}")));
+        }
+        // The destination may not exist yet, and the leader may run an older binary.
+        Err(error) => preview.add_risk(format!("the backups in the destination are not known: {error}")),
+    }
+    preview.add_risk("a dry run does not try the destination or the key".into());
+    plans::respond(None, actions, preview)
 }
 
 /// `PUT /backups/schedule`.
@@ -147,21 +181,21 @@ pub(crate) async fn set_schedule(call: Call) -> Result<Response, Problem> {
         return Err(Problem::invalid("'key_file' must be an absolute path"));
     }
     let policy = BackupPolicy::parse(&written).map_err(|error| Problem::invalid(error.to_string()))?;
-    call.require_version(ClusterVersion::OPTIONS)?;
-    let BackupSchedule { to, every, keep, .. } = written;
+    let confirm = call.params()?.get("confirm")?.map(str::to_owned);
+    if confirm.as_deref().is_some_and(|name| !Concern::NAMES.contains(&name)) {
+        return Err(Problem::invalid("'confirm' must be key, gap or foreign"));
+    }
+    let is_new = policy.never_prunes || confirm.is_some();
+    call.require_version(if is_new { ClusterVersion::BIRTHS } else { ClusterVersion::OPTIONS })?;
+    let BackupSchedule { to, every, keep, prune, .. } = written;
+    let change = ChangeSchedule { policy: Some(policy), prune, confirm };
     if call.is_dry_run {
-        let mut preview = Preview::accepted(call.backend().require_map()?.epoch);
-        preview.add_risk("a dry run does not try the destination or the key".into());
-        return plans::respond(
-            None,
-            vec![format!("back up to {to} every {every}, and keep {keep}")],
-            preview,
-        );
+        return preview_schedule(&call, format!("back up to {to} every {every}, and keep {keep}"), change)
+            .await;
     }
     call.audit.set_subjects([Subject { target: Some(to), ..Subject::default() }]);
     call.audit.announce(call.deadline).await?;
-    let deadline = Instant::now() + SET_SCHEDULE_TIMEOUT;
-    response::json(&call.backend().coordinate(SetSchedule(Some(policy)), deadline).await?)
+    change_schedule(&call, change, Instant::now() + SET_SCHEDULE_TIMEOUT).await
 }
 
 /// `DELETE /backups/schedule`.
@@ -171,7 +205,7 @@ pub(crate) async fn end_schedule(call: Call) -> Result<Response, Problem> {
         let preview = Preview::accepted(call.backend().require_map()?.epoch);
         return plans::respond(None, vec!["end the backup schedule".into()], preview);
     }
-    response::json(&call.backend().coordinate(SetSchedule(None), call.deadline).await?)
+    change_schedule(&call, ChangeSchedule::default(), call.deadline).await
 }
 
 /// `GET /backup`. It changes nothing, but is audited as if it did.

@@ -503,6 +503,11 @@ impl Param {
                 json!({ "type": "boolean", "default": false }),
                 "Whether to change nothing, and answer 200 with what would happen.",
             ),
+            Param::Confirm => (
+                false,
+                json!({ "type": "string", "enum": crate::runtime::backup::scheduled::Concern::NAMES }),
+                "Ends the finding about a changed key, a gap, or foreign backups.",
+            ),
             Param::Forget => {
                 (false, flag(), "Whether to remove a backup that has ended from the list. Its files stay.")
             }

@@ -13,8 +13,15 @@ use tokio::time::{Instant, timeout_at};
 
 use super::job::read_key;
 use crate::{
-    cluster::{peer::Peer, router::Router, rpc::backup::TryDestination},
-    runtime::backup::{Destination, Error, Key},
+    cluster::{
+        peer::Peer,
+        router::Router,
+        rpc::backup::{TryDestination, TryWithoutPruning},
+    },
+    runtime::backup::{
+        Destination, Error, Key,
+        scheduled::{Stock, Survey},
+    },
 };
 
 /// The most steps that wait for one destination, and for all of them.
@@ -56,6 +63,22 @@ impl Destinations {
         }
     }
 
+    /// Takes stock of a destination.
+    pub(in crate::node) async fn survey(
+        &self,
+        survey: &Survey,
+        is_thorough: bool,
+        deadline: Instant,
+    ) -> Result<(Destination, Stock), Error> {
+        let (to, survey) = (&survey.policy.to, survey.clone());
+        let work = async move {
+            let destination = Destination::open(&survey.policy.to.parse()?).await?;
+            let key = read_key(survey.policy.key_file.clone()).await?;
+            survey.run(&destination, key.as_ref(), is_thorough).await.map(|stock| (destination, stock))
+        };
+        self.step(to, deadline, Box::pin(work)).await
+    }
+
     fn reserve(&self, to: &str) -> Option<Arc<str>> {
         let (mut steps, slot) = (self.steps.lock(), Arc::<str>::from(to));
         steps.retain(|step| step.strong_count() > 0);
@@ -90,7 +113,11 @@ impl Destinations {
             self.step(&policy.to, deadline - TRIAL_MARGIN, Box::pin(begin)).await?;
         let call = &TryDestination { policy: policy.clone(), probe: probe.clone(), key };
         let ask = |node: NodeId| async move {
-            self.router.call_node(&Peer::Node(node), call, deadline - TRIAL_MARGIN).await
+            let (peer, deadline) = (Peer::Node(node), deadline - TRIAL_MARGIN);
+            match policy.never_prunes {
+                true => self.router.call_node(&peer, &TryWithoutPruning(call.clone()), deadline).await,
+                false => self.router.call_node(&peer, call, deadline).await,
+            }
         };
         let answers = join_all(map.coordinators.keys().copied().map(ask)).await;
         let (mut silent, mut verdict) = (Vec::new(), Ok(()));
@@ -103,8 +130,9 @@ impl Destinations {
                 Err(_) => silent.push(member.addr.clone()),
             }
         }
+        let tried = policy.clone();
         let end = async move {
-            verdict.and(destination.remove_probe(&probe).await)?;
+            verdict.and(destination.remove_probe(&probe, &tried).await)?;
             destination.mark(cluster).await
         };
         self.step(&policy.to, deadline, Box::pin(end)).await.map(|()| silent)
@@ -118,14 +146,14 @@ impl Destinations {
     ) -> Option<String> {
         let (to, now) = (policy.to.clone(), self.router.clock().now());
         let check = async move {
-            if read_key(policy.key_file).await?.as_ref().map(Key::check_value) != key {
+            if read_key(policy.key_file.clone()).await?.as_ref().map(Key::check_value) != key {
                 return Err(Error::Invalid("the key file has another key than on the leader".into()));
             }
             let unshared = |error: Error| {
                 Error::Storage(format!("{error}; all coordinators must share the destination"))
             };
             let destination = Destination::open(&policy.to.parse()?).await.map_err(unshared)?;
-            destination.probe(now).await?;
+            destination.probe(&policy, now).await?;
             destination.read_probe(&probe).await.map_err(unshared)
         };
         self.step(&to, deadline - TRIAL_MARGIN, Box::pin(check)).await.err().map(|error| error.to_string())

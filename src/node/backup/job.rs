@@ -37,7 +37,10 @@ use crate::{
     },
     node::state::Node,
     runtime::{
-        backup::{self, Backup, Head, Key, Location, Pace, Sink, Work, Writer},
+        backup::{
+            self, Backup, Head, Key, Location, Pace, Sink, Work, Writer,
+            scheduled::{Label, Ledger, mark_verified},
+        },
         tasks::spawn_blocking,
     },
 };
@@ -134,7 +137,7 @@ pub(in crate::node) async fn begin(
         remove_claim(&job).await;
     }
     let job = begun?;
-    router.tasks().spawn("back up", run(router.clone(), job.clone()));
+    router.tasks().spawn("back up", run(router.clone(), job.clone(), None));
     Ok(job)
 }
 
@@ -222,11 +225,12 @@ async fn open(job: &Job) -> Result<(Sink, Option<Key>, Option<Backup>), backup::
     Ok((Sink::create(&job.to.parse()?).await?, key, base))
 }
 
-/// Runs a job until it ends, and returns it; `None` if it was taken from this node.
-pub(in crate::node) async fn run(router: Router, mut job: Job) -> Option<Job> {
+/// Runs a job until it ends, and returns it; `None` if it was taken from this node. A scheduled job has
+/// the ledger that its backup hands on.
+pub(in crate::node) async fn run(router: Router, mut job: Job, ledger: Option<Ledger>) -> Option<Job> {
     while job.state == JobState::Running {
         tracing::info!(job.id, job.to, job.attempt, "backup begins");
-        let attempt = Attempt { router: &router, job: Mutex::new(job) };
+        let attempt = Attempt { router: &router, job: Mutex::new(job), ledger: ledger.as_ref() };
         let result = Box::pin(attempt.run()).await;
         job = attempt.job.into_inner();
         if matches!(result, Ok(()) | Err(Stop::Failed(_))) || is_cancelled(&router, &job.id).await {
@@ -282,15 +286,10 @@ pub(super) async fn write_page(writer: &mut Writer, page: Page) -> Result<(), ba
 }
 
 /// Reads a complete backup and its bases as a restore would.
-pub(in crate::node) async fn verify(job: &Job, key: Option<&Key>) -> Result<(), backup::Error> {
+pub(in crate::node) async fn verify(job: &Job, key: Option<&Key>) -> Result<Backup, backup::Error> {
     let (location, pace) = (job.to.parse()?, job.bytes_per_second.map_or_else(Pace::by_cpus, Pace::by_rate));
-    Backup::open(&location, key).await?.verify_at(pace, |_, _| ()).await
-}
-
-/// Verifies a backup, and marks it as verified.
-async fn read_back(job: &Job, key: Option<&Key>) -> Result<(), backup::Error> {
-    verify(job, key).await?;
-    backup::mark_verified(&job.to.parse()?).await
+    let mut backup = Backup::open(&location, key).await?;
+    backup.verify_at(pace, |_, _| ()).await.map(|()| backup)
 }
 
 fn hangs() -> backup::Error {
@@ -311,6 +310,7 @@ struct Attempt<'r> {
     router: &'r Router,
     /// The job as it will be reported next.
     job: Mutex<Job>,
+    ledger: Option<&'r Ledger>,
 }
 
 impl Attempt<'_> {
@@ -405,6 +405,7 @@ impl Attempt<'_> {
             progress.bytes_read += bytes;
             progress.bytes = writer.bytes();
         }
+        let map = cut.map.clone();
         drop(cut);
         // Either a cancel precedes this report and refuses it, or this report refuses every cancel.
         self.report().await?;
@@ -412,11 +413,17 @@ impl Attempt<'_> {
         self.job.lock().progress.bytes = bytes;
         // This frees the buffers of the base.
         *unfinished = None;
-        if job.is_scheduled() {
-            let limit = SINK_TIMEOUT + started.elapsed() * READ_BACK_TIME_FACTOR;
-            let read = timeout(limit, Box::pin(read_back(&job, key.as_ref())))
+        if let Some((ledger, name)) = self.ledger.zip(Name::parse(&job.to)) {
+            let read_back = async {
+                let backup = verify(&job, key.as_ref()).await?;
+                mark_verified(
+                    &job.to.parse()?,
+                    &Label::new(name, &backup, key.as_ref(), &map, ledger.clone()),
+                )
                 .await
-                .unwrap_or_else(|_| Err(hangs()));
+            };
+            let limit = SINK_TIMEOUT + started.elapsed() * READ_BACK_TIME_FACTOR;
+            let read = timeout(limit, Box::pin(read_back)).await.unwrap_or_else(|_| Err(hangs()));
             read.map_err(|error| Stop::Failed(format!("it cannot be read back: {error}")))?;
         }
         Ok(())

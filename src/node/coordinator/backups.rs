@@ -97,7 +97,7 @@ impl Runners {
             let restart = Change::Restart { id: silent.id.clone(), attempt: silent.attempt, node };
             if let Ok(job) = change(coordinator, group, restart, deadline).await {
                 tracing::warn!(job.id, silent.node, "take over a backup");
-                coordinator.tasks.spawn("back up", job::run(coordinator.node.router.clone(), job));
+                coordinator.tasks.spawn("back up", job::run(coordinator.node.router.clone(), job, None));
             }
         }
     }

@@ -1,6 +1,7 @@
 //! The coordinator's role: starts or joins the coordinator group, and leads it when elected.
 
 mod admission;
+mod backup_report;
 mod backups;
 pub(super) mod bootstrap;
 pub(super) mod chronicle;

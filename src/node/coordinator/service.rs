@@ -33,7 +33,10 @@ use crate::cluster::{
     rpc::{
         self, EncodedCall,
         auth::{ChangeAuth, ConfirmMap, GetTokens, ReportUses},
-        backup::{ChangeBackup, ForgetBackup, GetBackups, GetSchedule, SetSchedule},
+        backup::{
+            ChangeBackup, ChangeSchedule, DetailedStatus, ForgetBackup, GetBackups, GetSchedule,
+            GetScheduleDetails, PreviewSchedule, SetSchedule,
+        },
         coordinator::{
             ActiveWorker, AddCoordinator, DrainWorker, GetCluster, GetCoordinators, GetStanding, Join,
             ListWorkers, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
@@ -93,12 +96,22 @@ pub(in crate::node) async fn handle(
         MergeShards(operation) => merges::merge(coordinator, &group, operation, deadline).await,
         ChangeBackup(ChangeBackup(change)) => backups::change(coordinator, &group, change, deadline).await,
         ForgetBackup(ForgetBackup(id)) => backups::forget(coordinator, &group, id, deadline).await,
-        GetBackups(_) => {
-            group.read_barrier(deadline).await?;
-            Ok(coordinator.shared.state().backups().all().cloned().collect())
-        },
+        GetBackups(_) => group.read_barrier(deadline).await.map(|_| schedule::jobs(coordinator)),
         GetSchedule(_) => group.read_barrier(deadline).await.map(|_| schedule::status(coordinator)),
-        SetSchedule(SetSchedule(policy)) => Box::pin(schedule::set(coordinator, &group, policy, deadline)).await,
+        GetScheduleDetails(_) => {
+            group.read_barrier(deadline).await.map(|_| DetailedStatus(schedule::status(coordinator)))
+        },
+        SetSchedule(SetSchedule(policy)) => {
+            let change = ChangeSchedule { policy, ..ChangeSchedule::default() };
+            Box::pin(schedule::set(coordinator, &group, change, deadline)).await
+        },
+        ChangeSchedule(change) => {
+            Box::pin(schedule::set(coordinator, &group, change, deadline)).await.map(DetailedStatus)
+        },
+        PreviewSchedule(PreviewSchedule(change)) => {
+            group.read_barrier(deadline).await?;
+            Box::pin(schedule::preview(coordinator, change, deadline)).await
+        },
         RepairMap(repair_map) => propose(&group, &Command::Mend(repair_map), deadline).await?.into_result(),
         AdvanceRestore(request) => restore::advance(coordinator, &group, request, deadline).await,
         AdoptSettings(offer) => restore::adopt_settings(coordinator, &group, offer, deadline).await,

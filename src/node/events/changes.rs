@@ -133,7 +133,11 @@ fn of_schedule(before: &IndexedMap, after: &IndexedMap) -> Option<Change> {
     });
     let text = match &new {
         Some(it) => {
-            format!("backups are scheduled every {} to {}, and kept for {}", it.every, it.to, it.keep)
+            let pruning = if it.prune == Some(false) { " without pruning" } else { "" };
+            format!(
+                "backups are scheduled every {} to {}, and kept for {}{pruning}",
+                it.every, it.to, it.keep
+            )
         }
         None => "the backup schedule was turned off".to_owned(),
     };

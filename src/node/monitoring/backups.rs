@@ -1,6 +1,9 @@
 //! The findings and the metrics of backups. Only the coordinators' leader reports them.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::{
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use metrics::gauge;
 use quoring_api::bodies::{backups::ScheduleStatus, diagnosis::Finding};
@@ -8,38 +11,53 @@ use quoring_api::bodies::{backups::ScheduleStatus, diagnosis::Finding};
 use super::faults::own;
 use crate::{
     cluster::diagnosis::{
-        kinds::{BACKUP_FAILED, BACKUP_OVERDUE},
+        kinds::{BACKUP_FAILED, BACKUP_KEY_CHANGED, BACKUP_OVERDUE, BACKUPS_FOREIGN, BACKUPS_LOST},
         words,
     },
-    node::{coordinator::schedule, roles::Roles},
-    runtime::metrics as name,
+    node::{
+        coordinator::schedule::{self, Report},
+        roles::Roles,
+    },
+    runtime::{metrics as name, shell},
 };
 
 /// The remedy of a schedule that fails. The command checks the destination, takes a backup, and waits for it.
 const RETRY: &str = "check the destination, and fix any other findings; then wait for the next attempt, or run \
                      `quoring backup schedule --now`";
 
-fn status(roles: &Roles) -> ScheduleStatus {
-    match &roles.coordinator {
-        Some(coordinator) if coordinator.led_group().is_ok() => schedule::status(coordinator),
-        _ => ScheduleStatus::default(),
-    }
+fn status(roles: &Roles) -> (ScheduleStatus, Arc<Report>) {
+    let leader = roles.coordinator.as_ref().filter(|coordinator| coordinator.led_group().is_ok());
+    leader.map(|leader| (schedule::status(leader), schedule::report(leader))).unwrap_or_default()
+}
+
+fn since_epoch(time: Option<&String>) -> Duration {
+    time.and_then(|time| humantime::parse_rfc3339(time).ok()?.duration_since(UNIX_EPOCH).ok())
+        .unwrap_or_default()
 }
 
 pub(super) fn update_gauges(roles: &Roles) {
-    let status = status(roles);
-    let moment =
-        status.last_good.as_ref().and_then(|job| humantime::parse_rfc3339(job.moment.as_ref()?).ok());
-    let since_epoch = moment.and_then(|moment| moment.duration_since(UNIX_EPOCH).ok());
-    gauge!(name::BACKUP_LAST_SUCCESS_TIMESTAMP_SECONDS).set(since_epoch.unwrap_or_default());
+    let (status, report) = status(roles);
+    let moment = status.last_good.as_ref().and_then(|job| job.moment.as_ref());
+    gauge!(name::BACKUP_LAST_SUCCESS_TIMESTAMP_SECONDS).set(since_epoch(moment));
+    gauge!(name::BACKUP_OLDEST_TIMESTAMP_SECONDS).set(since_epoch(status.restorable_since.as_ref()));
     gauge!(name::BACKUP_FAILED).set(f64::from(failure(&status).is_some()));
     gauge!(name::BACKUP_OVERDUE).set(f64::from(delay(&status).is_some()));
+    gauge!(name::BACKUPS_LOST).set(report.gaps.len() as f64);
+    gauge!(name::BACKUP_KEY_CHANGED).set(f64::from(report.changed_key.is_some()));
+    gauge!(name::BACKUPS_FOREIGN).set(report.foreign.len() as f64);
 }
 
 pub(super) fn findings(roles: &Roles) -> Vec<Finding> {
-    let status = status(roles);
-    let all = [(BACKUP_FAILED, failure(&status)), (BACKUP_OVERDUE, delay(&status))].into_iter();
-    all.filter_map(|(kind, texts)| texts.map(|(detail, remedy)| own(&roles.node, kind, detail, remedy)))
+    let (status, report) = status(roles);
+    let all = [
+        (BACKUP_FAILED, failure(&status)),
+        (BACKUP_OVERDUE, delay(&status)),
+        (BACKUPS_LOST, gap(&report)),
+        (BACKUP_KEY_CHANGED, changed_key(&report)),
+        (BACKUPS_FOREIGN, foreign(&report)),
+    ];
+    all.into_iter()
+        .filter_map(|(kind, texts)| texts.map(|(detail, remedy)| own(&roles.node, kind, detail, remedy)))
         .collect()
 }
 
@@ -77,4 +95,41 @@ fn delay(status: &ScheduleStatus) -> Option<(String, String)> {
         None => "there is no good one".to_owned(),
     };
     status.overdue.then(|| (format!("the scheduled backup to {to} is overdue, and {last}"), RETRY.to_owned()))
+}
+
+fn gap(Report { to, gaps, .. }: &Report) -> Option<(String, String)> {
+    let (count, first, last) = (words::counted(gaps.len(), "backup"), gaps.first()?, gaps.last()?);
+    let names = if first == last { first.to_string() } else { format!("from {first} to {last}") };
+    let remedy = format!(
+        "stop what deletes the files, such as a lifecycle rule, and put back what `quoring backup list {}` \
+         misses; to give those backups up, run `quoring backup schedule --confirm gap`",
+        shell::quote(to)
+    );
+    Some((
+        format!("{count} within --keep cannot be restored, because files in {to} are lost: {names}"),
+        remedy,
+    ))
+}
+
+fn changed_key(report: &Report) -> Option<(String, String)> {
+    let (file, count) = report.changed_key.as_ref()?;
+    let count = words::counted(count, "earlier backup");
+    let remedy = "store both keys safely, because the newest backups need the new one; then put the old key back on all \
+                  coordinators, or run `quoring backup schedule --confirm key`";
+    Some((
+        format!("the backup key in {file} has changed and does not open {count}, which pruning now spares"),
+        remedy.into(),
+    ))
+}
+
+fn foreign(Report { to, foreign, .. }: &Report) -> Option<(String, String)> {
+    let (count, last) = (words::counted(foreign.len(), "backup"), foreign.last()?);
+    let remedy = "give any copy of this cluster's disks another destination, and then move its backups away; to \
+                  leave them there, run `quoring backup schedule --confirm foreign`";
+    Some((
+        format!(
+            "{to} has {count} with this cluster's id that this cluster did not write, most recently {last}"
+        ),
+        remedy.into(),
+    ))
 }

@@ -80,6 +80,11 @@ impl Key {
         self.derive(0).1
     }
 
+    /// Returns a short name by which people tell keys apart.
+    pub(crate) fn id(&self) -> String {
+        format!("{:08x}", bytes::Buf::get_u32(&mut &self.check_value()[..]))
+    }
+
     /// Returns the cipher of one backup, and the value that tells a wrong key from damage.
     fn derive(&self, salt: u128) -> (LessSafeKey, [u8; 32]) {
         let (salt, mut check) = (salt.to_be_bytes(), [0; 32]);

@@ -5,7 +5,6 @@
 //!
 //! Not here: how the shards agree on a moment, and how a cluster takes the data back.
 
-mod destination;
 mod error;
 mod frame;
 #[cfg(any(test, feature = "fuzz"))]
@@ -16,15 +15,12 @@ mod manifest;
 mod pace;
 mod reader;
 mod s3;
+pub(crate) mod scheduled;
 mod storage;
 #[cfg(test)]
 mod tests;
 mod writer;
 
-pub(crate) use self::{
-    destination::{Destination, absolute, mark_verified, scheduled_backups, unapplied_schedule},
-    pace::{Pace, Work},
-};
 pub use self::{
     error::Error,
     frame::Key,
@@ -33,4 +29,8 @@ pub use self::{
     reader::Backup,
     storage::Sink,
     writer::Writer,
+};
+pub(crate) use self::{
+    pace::{Pace, Work},
+    scheduled::{Destination, absolute, unapplied_schedule},
 };

@@ -164,6 +164,11 @@ impl Backup {
         Ok(Self { layers, filter: None, work: Work::default() })
     }
 
+    /// Returns the table of contents of a backup, whether or not its bases exist.
+    pub(super) async fn peek(location: &Location, key: Option<&Key>) -> Result<Arc<Manifest>, Error> {
+        Ok(Box::pin(Layer::open(location, key)).await?.manifest)
+    }
+
     /// Returns a second cursor at the same place. The two share what has been read so far.
     pub(crate) fn fork(&self) -> Self {
         Self { layers: self.layers.clone(), filter: self.filter, work: Work::default() }

@@ -5,6 +5,7 @@
 //! succeeds, and neither touches the other's parts before that. S3 needs [more](complete_in_bucket) for that.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io::{self, Read as _, Seek as _, Write as _},
     os::unix::fs::OpenOptionsExt as _,
@@ -39,6 +40,21 @@ const CLAIM_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn part_name(attempt: &str, number: u64) -> String {
     format!("{attempt}-{number:08}.part")
+}
+
+/// Returns the attempt and the length that the file `complete` names.
+fn parse_complete(complete: &[u8]) -> Option<(&str, u64)> {
+    let (attempt, length) = str::from_utf8(complete).ok()?.strip_suffix('\n')?.split_once(' ')?;
+    Some((attempt, length.parse().ok()?))
+}
+
+/// Returns the length of a backup, if files of these sizes are all that its file `complete` asks for.
+pub(super) fn length_if_whole(complete: &[u8], sizes: &BTreeMap<String, u64>) -> Option<u64> {
+    let (attempt, length) = parse_complete(complete)?;
+    let is_whole = |number| {
+        sizes.get(&part_name(attempt, number)) == Some(&PART_BYTES.min(length - number * PART_BYTES))
+    };
+    (0..length.div_ceil(PART_BYTES)).all(is_whole).then_some(length)
 }
 
 /// Returns a function that turns a failure into an error of one line.
@@ -91,6 +107,25 @@ impl Folder {
             }
             Self::S3(bucket) => Ok(bucket.entries().await?.into_iter().map(|(name, _)| name).collect()),
         }
+    }
+
+    /// Returns the size of each file. A folder that is gone has none.
+    pub(super) async fn sizes(&self) -> Result<BTreeMap<String, u64>, Failure> {
+        let path = match self {
+            Self::Directory(path) => path.clone(),
+            Self::S3(bucket) => return bucket.sizes().await,
+        };
+        let is_gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
+        let size = |entry: fs::DirEntry| {
+            Ok((entry.file_name().to_string_lossy().into(), fs::metadata(entry.path())?.len()))
+        };
+        let list = move || match fs::read_dir(path) {
+            Err(error) if is_gone(&error) => Ok(BTreeMap::new()),
+            entries => {
+                entries?.map(|entry| size(entry?)).filter(|it| !it.as_ref().is_err_and(is_gone)).collect()
+            }
+        };
+        Ok(spawn_blocking(list).await??)
     }
 
     pub(super) async fn get(&self, name: &str) -> Result<Bytes, Failure> {
@@ -381,10 +416,8 @@ impl Source {
             return Err(if is_begun { Error::Incomplete } else { Error::Foreign });
         }
         let complete = folder.get(COMPLETE).await.map_err(failed("read", location))?;
-        let (attempt, length) = (str::from_utf8(&complete).ok())
-            .and_then(|line| line.strip_suffix('\n')?.split_once(' '))
-            .and_then(|(attempt, length)| Some((attempt, length.parse::<u64>().ok()?)))
-            .ok_or_else(|| damaged("the file `complete` is malformed"))?;
+        let (attempt, length) =
+            parse_complete(&complete).ok_or_else(|| damaged("the file `complete` is malformed"))?;
         if (names.iter().filter(|name| name.starts_with(attempt)).count() as u64)
             < length.div_ceil(PART_BYTES)
         {

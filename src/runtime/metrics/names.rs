@@ -110,6 +110,14 @@ table! {
         "1 if the last backup failed, or old backups cannot be removed.";
     Gauge BACKUP_OVERDUE = "quoring_backup_overdue"
         "1 if the scheduled backup is overdue, or its schedule is paused.";
+    Gauge BACKUPS_LOST = "quoring_backups_lost"
+        "Backups within the schedule's keep that cannot be restored, until the operator confirms the gap.";
+    Gauge BACKUP_KEY_CHANGED = "quoring_backup_key_changed"
+        "1 if the schedule's key file has another key than the operator has confirmed.";
+    Gauge BACKUPS_FOREIGN = "quoring_backups_foreign"
+        "Backups with this cluster's id that it has not written, until the operator confirms them.";
+    Gauge BACKUP_OLDEST_TIMESTAMP_SECONDS = "quoring_backup_oldest_timestamp_seconds"
+        "The time of the schedule's oldest backup that can be restored, in seconds since 1970; 0 without one.";
     Gauge CLUSTER_LEADER = "quoring_cluster_leader"
         "1 if this node leads the coordinators, else 0. Other nodes report 0 for all cluster gauges.";
     Gauge CLUSTER_WORKERS = "quoring_cluster_workers"

@@ -183,7 +183,10 @@ impl Launcher {
             && !is_bootstrapped(&self.config, &self.initial_coordinators)
         {
             schedule.policy.key_file.as_ref().map(|file| Key::read(file.as_ref())).transpose()?;
-            Destination::create(&schedule.policy.to.parse()?).await?.probe(Clock::system().now()).await?;
+            Destination::create(&schedule.policy.to.parse()?)
+                .await?
+                .probe(&schedule.policy, Clock::system().now())
+                .await?;
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::{fmt, num::NonZeroU64};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::schema::forms::Place;
+use crate::{format::json_only, schema::forms::Place};
 
 /// The body of `POST /backups`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -137,12 +137,24 @@ pub struct BackupSchedule {
     pub key_file: Option<String>,
     /// A limit on the rate of reading. Without one, a backup limits its CPU usage.
     pub bytes_per_second: Option<NonZeroU64>,
+    /// Whether the schedule deletes the backups that are older than `keep`. If a request omits it, it stays
+    /// as it is. A response has it only if it is false.
+    #[serde(default, with = "json_only", skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<bool>")]
+    pub prune: Option<bool>,
 }
 
 impl BackupSchedule {
     /// Returns a schedule that takes a backup every hour, and keeps 14 days.
     pub fn new(to: impl Into<String>) -> Self {
-        Self { to: to.into(), every: "1h".into(), keep: "14d".into(), key_file: None, bytes_per_second: None }
+        Self {
+            to: to.into(),
+            every: "1h".into(),
+            keep: "14d".into(),
+            key_file: None,
+            bytes_per_second: None,
+            prune: None,
+        }
     }
 }
 
@@ -172,4 +184,17 @@ pub struct ScheduleStatus {
     pub prune_error: Option<String>,
     /// After a `PUT`: the coordinators that did not answer, and so have not tried the destination.
     pub unchecked: Vec<String>,
+    /// While the schedule is off: the options that it last had.
+    #[serde(default, with = "json_only")]
+    #[schemars(with = "Option<BackupSchedule>")]
+    pub remembered: Option<BackupSchedule>,
+    /// The time of the schedule's oldest backup that can be restored, once the destination has been
+    /// inspected.
+    #[serde(default, with = "json_only")]
+    #[schemars(with = "Option<String>")]
+    pub restorable_since: Option<String>,
+    /// The number of backups within `keep` that cannot be restored.
+    #[serde(default, with = "json_only")]
+    #[schemars(with = "u64")]
+    pub unrestorable: u64,
 }

@@ -2,7 +2,7 @@
 
 use quoring_api::{format::ClusterVersion, partitioner::AnyPartitioner};
 
-use super::Schedule;
+use super::{Schedule, ScheduleMemory};
 
 /// Declares the struct together with its blank value, which the table then fills with the defaults.
 macro_rules! cluster_settings {
@@ -65,4 +65,6 @@ cluster_settings! {
     pub token_cache_ttl_ms: u64,
     /// The schedule of backups, which is no row of the table.
     pub backup_schedule: Option<Schedule>,
+    #[doc(hidden)]
+    pub schedule_memory: ScheduleMemory,
 }

@@ -180,3 +180,5 @@ impl Config {
         self.initial_coordinators().iter().map(|port| Address::new("127.0.0.1", *port)).collect()
     }
 }
+#[doc(hidden)]
+pub use self::schedule::ScheduleMemory;

@@ -18,7 +18,7 @@ use serde::{
 
 use super::{
     ClusterSettings, ExtendedConfig,
-    schedule::{SCHEDULE_OPTION, Schedule},
+    schedule::{EXTRAS_OPTION, Extras, SCHEDULE_OPTION, Schedule, ScheduleMemory},
     table::{self, AnyPlace, SETTINGS, Setting},
 };
 
@@ -39,13 +39,28 @@ impl ClusterOptions {
                     .ok()
                     .map(|_| needed.max(ClusterVersion::OPTIONS));
             }
+            if name == EXTRAS_OPTION {
+                return decode_plain::<Extras>(bytes).ok().map(|_| needed.max(ClusterVersion::BIRTHS));
+            }
             let place = place_of(Setting::named(name)?)?;
             place.decode(&mut table::defaults(), bytes).then(|| needed.max(place.rules().since))
         })
     }
 
     pub(crate) fn backup_schedule(&self) -> Option<Schedule> {
-        decode_plain::<Option<Schedule>>(self.0.get(SCHEDULE_OPTION)?).ok()?
+        let mut schedule = decode_plain::<Option<Schedule>>(self.0.get(SCHEDULE_OPTION)?).ok()??;
+        schedule.policy.never_prunes = self.schedule_extras().never_prunes;
+        Some(schedule)
+    }
+
+    fn schedule_extras(&self) -> Extras {
+        self.0.get(EXTRAS_OPTION).and_then(|bytes| decode_plain(bytes).ok()).unwrap_or_default()
+    }
+
+    pub(crate) fn schedule_memory(&self) -> ScheduleMemory {
+        let Extras { never_prunes, mut memory } = self.schedule_extras();
+        memory.ended.iter_mut().for_each(|policy| policy.never_prunes = never_prunes);
+        memory
     }
 
     /// Takes over the options of a change, and returns whether any was different.
@@ -58,6 +73,7 @@ impl ClusterOptions {
     /// Sets the fields of the options that this binary can read.
     pub(super) fn decode_into(&self, config: &mut ExtendedConfig) {
         config.cluster.backup_schedule = self.backup_schedule();
+        config.cluster.schedule_memory = self.schedule_memory();
         for (name, bytes) in &self.0 {
             if let Some(place) = Setting::named(name).and_then(place_of) {
                 place.decode(config, bytes);
@@ -88,7 +104,19 @@ impl ClusterSettings {
         if self.backup_schedule != before.cluster.backup_schedule {
             options.insert(SCHEDULE_OPTION.to_owned(), encode_plain(&self.backup_schedule, &[]));
         }
+        if self.schedule_extras() != before.cluster.schedule_extras() {
+            options.insert(EXTRAS_OPTION.to_owned(), encode_plain(&self.schedule_extras(), &[]));
+        }
         ClusterOptions(options)
+    }
+
+    fn schedule_extras(&self) -> Extras {
+        let policy =
+            self.backup_schedule.as_ref().map(|it| &it.policy).or(self.schedule_memory.ended.as_ref());
+        Extras {
+            never_prunes: policy.is_some_and(|it| it.never_prunes),
+            memory: self.schedule_memory.clone(),
+        }
     }
 }
 

@@ -67,7 +67,11 @@ impl ClusterSettings {
             return Err(InvalidSetting { needed_version, ..invalid(setting.name(), why) });
         }
         self.check_successor(&patched)?;
-        Ok(Self { backup_schedule: self.backup_schedule.clone(), ..patched })
+        Ok(Self {
+            backup_schedule: self.backup_schedule.clone(),
+            schedule_memory: self.schedule_memory.clone(),
+            ..patched
+        })
     }
 
     /// Checks that a running cluster can go from these settings to others.

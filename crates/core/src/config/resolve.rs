@@ -239,8 +239,9 @@ impl Resolver<'_> {
 
     /// Returns a paused schedule. The bootstrap starts it, unless the cluster awaits a restore.
     fn schedule(&self, raw: &file::Backup, settings: &ClusterSettings) -> Result<Schedule, Error> {
-        if settings.version < ClusterVersion::OPTIONS {
-            return Err(self.error(raw.line, "backup", settings.needs_version(ClusterVersion::OPTIONS)));
+        let needed = if raw.prune == Some(false) { ClusterVersion::BIRTHS } else { ClusterVersion::OPTIONS };
+        if settings.version < needed {
+            return Err(self.error(raw.line, "backup", settings.needs_version(needed)));
         }
         let path = |field, what| self.path(field, what).map(|path| path.display().to_string());
         let to = raw.texts.get("to").ok_or_else(|| self.error(raw.line, "backup.to", "is missing"))?;
@@ -248,6 +249,7 @@ impl Resolver<'_> {
         let text = |name: &str| raw.texts.get(name).map(|field| field.value.clone());
         written.every = text("every").unwrap_or(written.every);
         written.keep = text("keep").unwrap_or(written.keep);
+        written.prune = raw.prune;
         written.key_file = raw.texts.get("key_file").map(|field| path(field, "file")).transpose()?;
         if let Some(rate) = raw.texts.get("bytes_per_second") {
             written.bytes_per_second =

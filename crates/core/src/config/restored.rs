@@ -5,6 +5,7 @@ use serde::Deserialize as _;
 
 use super::{
     ClusterSettings, InvalidSetting, SettingsDocument,
+    keyspaces::UNCONFIRMED_OPTION,
     schedule::{BackupPolicy, SCHEDULE_OPTION, Schedule},
     table::{SETTINGS, Setting},
 };
@@ -15,6 +16,9 @@ impl ClusterSettings {
         let mut document = self.document();
         if let Some(schedule) = &self.backup_schedule {
             document.insert(SCHEDULE_OPTION.into(), serde_json::json!(schedule.policy.document()));
+        }
+        if !self.keyspaces.unconfirmed.is_empty() {
+            document.insert(UNCONFIRMED_OPTION.into(), serde_json::json!(self.keyspaces.unconfirmed));
         }
         document
     }
@@ -38,10 +42,16 @@ impl ClusterSettings {
         if self.backup_schedule.is_none()
             && self.version >= ClusterVersion::OPTIONS
             && let Some(Ok(written)) = backup.get(SCHEDULE_OPTION).map(BackupSchedule::deserialize)
+            && (written.prune != Some(false) || self.version >= ClusterVersion::BIRTHS)
         {
             // It is paused, because this cluster may be only a copy for a test.
             settings.backup_schedule =
                 BackupPolicy::parse(&written).ok().map(|policy| Schedule::new(policy, None));
+        }
+        if self.version >= ClusterVersion::BIRTHS
+            && let Some(Ok(names)) = backup.get(UNCONFIRMED_OPTION).map(Vec::<String>::deserialize)
+        {
+            settings.keyspaces.unconfirmed.extend(names);
         }
         settings.patched(&patch)
     }

@@ -1,7 +1,7 @@
 //! The schedule of backups. It is an option of the map, so every node has it, and it survives the loss of all
 //! coordinators. It is no row of the table, because its destination must be tried before it changes.
 
-use std::{num::NonZeroU64, ops::RangeInclusive};
+use std::{collections::BTreeMap, num::NonZeroU64, ops::RangeInclusive};
 
 use quoring_api::{
     bodies::backups::BackupSchedule,
@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 
 /// The name of the option, and of the schedule among the settings in a backup.
 pub(super) const SCHEDULE_OPTION: &str = "backup_schedule";
+
+/// The name of the option that has what the layout of [`Schedule`] lacks. It needs cluster version 13.
+pub(super) const EXTRAS_OPTION: &str = "backup_extras";
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -30,6 +33,28 @@ pub struct BackupPolicy {
     pub keep_ms: u64,
     pub key_file: Option<String>,
     pub bytes_per_second: Option<NonZeroU64>,
+    /// The released layout lacks this field, so whatever stores or sends a policy must carry it separately.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub never_prunes: bool,
+}
+
+/// What a cluster keeps about its schedule even while that is off. It is not for programs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ScheduleMemory {
+    /// The policy that was turned off, unless the cluster has a schedule.
+    pub ended: Option<BackupPolicy>,
+    /// When the operator has last confirmed each kind of finding, by its name.
+    pub confirmed: BTreeMap<String, Timestamp>,
+}
+
+/// The value of [`EXTRAS_OPTION`].
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Extras {
+    /// The field of the present policy, or else of the ended one.
+    pub(super) never_prunes: bool,
+    pub(super) memory: ScheduleMemory,
 }
 
 /// A policy as the cluster keeps it.
@@ -99,6 +124,7 @@ impl BackupPolicy {
             keep_ms,
             key_file: written.key_file.clone(),
             bytes_per_second: written.bytes_per_second,
+            never_prunes: written.prune == Some(false),
         })
     }
 
@@ -107,6 +133,7 @@ impl BackupPolicy {
         let mut written = BackupSchedule::new(&self.to);
         (written.every, written.keep) = (in_units(self.every_ms), in_units(self.keep_ms));
         (written.key_file, written.bytes_per_second) = (self.key_file.clone(), self.bytes_per_second);
+        written.prune = self.never_prunes.then_some(false);
         written
     }
 }

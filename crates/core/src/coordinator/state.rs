@@ -23,7 +23,7 @@ use quoring_api::{
 use super::{backups::Backups, verification::runs::Verification};
 use crate::{
     auth::TokenId,
-    config::{ClusterOptions, Schedule, WithOptions},
+    config::{ClusterOptions, Schedule, ScheduleMemory, WithOptions},
     ring::map::{ClusterMap, Coordinator, Shard, Worker},
 };
 
@@ -223,6 +223,11 @@ impl State {
     /// Returns the schedule of backups.
     pub fn backup_schedule(&self) -> Option<Schedule> {
         self.options.backup_schedule()
+    }
+
+    #[doc(hidden)]
+    pub fn schedule_memory(&self) -> ScheduleMemory {
+        self.options.schedule_memory()
     }
 
     /// Returns the ids that ping and have not joined.

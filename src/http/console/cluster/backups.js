@@ -28,9 +28,14 @@ export function lastGoodBackup() {
 }
 
 function summary() {
-  const { schedule, paused } = status;
-  const plan = schedule && `every ${schedule.every} to ${schedule.to}, kept for ${schedule.keep}`;
-  return `Last good backup: ${lastGoodBackup()}. Schedule${paused ? " (paused)" : ""}: ${plan ?? "none"}.`;
+  const { schedule, paused, restorable_since: since, unrestorable } = status;
+  const pruning = schedule?.prune === false ? ", never pruned" : "";
+  const plan = schedule && `every ${schedule.every} to ${schedule.to}, kept for ${schedule.keep}${pruning}`;
+  return [
+    `Last good backup: ${lastGoodBackup()}. Schedule${paused ? " (paused)" : ""}: ${plan ?? "none"}.`,
+    since && [" A restore can go back to ", moment(since), "."],
+    unrestorable > 0 && ` ${unrestorable} of the kept backups cannot be restored.`,
+  ];
 }
 
 export const backupProgress = ({ progress }) => `${progress.shards_done} of ${progress.shards} shards`;

@@ -22,7 +22,7 @@ use super::{Model, State};
 use crate::cluster::rpc::{
     self, EncodedCall,
     auth::{AuthChanged, ChangeAuth, GetTokens, TokenStatus},
-    backup::{ChangeBackup, ForgetBackup, GetBackups, GetSchedule, SetSchedule},
+    backup::{ChangeBackup, ChangeSchedule, ForgetBackup, GetBackups, GetScheduleDetails, PreviewSchedule},
     coordinator::{
         ActiveWorker, AddCoordinator, DrainWorker, GetCluster, GetCoordinators, LeaderRpc, ListWorkers,
         MembershipChange, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
@@ -97,8 +97,9 @@ impl State {
             },
             GetLoad(_) => Ok(Default::default()),
             GetIndexes(_) => Ok(Vec::new()),
-            GetSchedule(_) => Ok(Default::default()),
-            SetSchedule(_) => Ok(Default::default()),
+            GetScheduleDetails(_) => Ok(Default::default()),
+            ChangeSchedule(_) => Ok(Default::default()),
+            PreviewSchedule(_) => Ok(Vec::new()),
             GetBackups(_) => Ok(Vec::new()),
             ChangeBackup(_) => Err(Error::NotFound("there is no such backup".into())),
             ForgetBackup(_) => Err(Error::NotFound("there is no such backup".into())),

@@ -6,6 +6,7 @@ mod http;
 mod settings;
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -55,7 +56,9 @@ impl Bucket {
             spawn_blocking(|| Settings::from_env().map(|own| (own, AmazonS3Builder::from_env()))).await??;
         settings.check(&builder)?;
         let http = Http::new(settings)?;
-        let builder = builder.with_bucket_name(bucket).with_http_connector(http.clone());
+        // Some servers lack `DeleteObjects`, and objects are deleted one by one anyway.
+        let builder =
+            builder.with_bucket_name(bucket).with_disable_bulk_delete(true).with_http_connector(http.clone());
         let retrying = |retry_timeout| {
             let backoff = BackoffConfig { max_backoff: S3_RETRY_PAUSE, ..BackoffConfig::default() };
             // Only the time ends the tries. The default number of them takes 3 s.
@@ -78,6 +81,15 @@ impl Bucket {
         list(&self.plain, &self.prefix).await
     }
 
+    /// Returns the size of each object.
+    pub(super) async fn sizes(&self) -> Result<BTreeMap<String, u64>, Failure> {
+        let objects = self.plain.list_with_delimiter(Some(&self.prefix)).await?.objects;
+        Ok(objects
+            .iter()
+            .filter_map(|object| Some((object.location.filename()?.into(), object.size)))
+            .collect())
+    }
+
     /// Returns the names of the prefixes directly under this one.
     pub(super) async fn folders(&self) -> Result<Vec<String>, Failure> {
         let prefixes = self.plain.list_with_delimiter(Some(&self.prefix)).await?.common_prefixes;
@@ -98,7 +110,10 @@ impl Bucket {
     }
 
     pub(super) async fn delete(&self, name: &str) -> Result<(), Failure> {
-        Ok(self.plain.delete(&self.path(name)).await?)
+        match self.plain.delete(&self.path(name)).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(()),
+            deleted => Ok(deleted?),
+        }
     }
 
     /// Writes an object whose name no other writer uses.

@@ -68,6 +68,7 @@ pub(super) struct Backup {
     /// The line of its header.
     pub(super) line: usize,
     pub(super) texts: BTreeMap<&'static str, Field<String>>,
+    pub(super) prune: Option<bool>,
 }
 
 /// The section `[tls]`.

@@ -85,14 +85,25 @@ fn tls(source: Source<'_>, section: &Entry<'_>) -> Result<Tls, Error> {
 }
 
 fn backup(source: Source<'_>, section: &Entry<'_>) -> Result<Backup, Error> {
-    let keys = ["backup.to", "backup.every", "backup.keep", "backup.key_file", "backup.bytes_per_second"];
+    let keys = [
+        "backup.to",
+        "backup.every",
+        "backup.keep",
+        "backup.key_file",
+        "backup.bytes_per_second",
+        "backup.prune",
+    ];
     let names = keys.map(|key| key.trim_start_matches("backup."));
-    let mut backup = Backup { line: source.line(section.at), texts: Default::default() };
+    let mut backup = Backup { line: source.line(section.at), texts: Default::default(), prune: None };
     for entry in source.entries("backup.", section.table("[backup]")?) {
         let Some(at) = names.iter().position(|name| *name == entry.name) else {
             return Err(entry.unknown(&format!("[backup] accepts {}", listed(&names, "and"))));
         };
-        backup.texts.insert(names[at], entry.text(keys[at])?);
+        if entry.name == "prune" {
+            backup.prune = Some(entry.flag()?);
+        } else {
+            backup.texts.insert(names[at], entry.text(keys[at])?);
+        }
     }
     Ok(backup)
 }

@@ -36,6 +36,11 @@ impl Name {
         xxh3_64(cluster.0.as_bytes()) as u32
     }
 
+    #[doc(hidden)]
+    pub fn index(&self) -> u64 {
+        self.index
+    }
+
     pub fn is_of(&self, cluster: ClusterId) -> bool {
         self.cluster == Self::tag(cluster)
     }

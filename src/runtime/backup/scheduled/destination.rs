@@ -3,24 +3,27 @@
 //! Other clusters and people may keep files there. A cluster touches only folders that have its own [`Name`],
 //! and in them only the files that a backup consists of.
 
-use std::{cmp::Reverse, fs::File, sync::Arc};
+use std::{fs::File, sync::Arc};
 
 use futures_util::future::try_join_all;
 use quoring_api::{bodies::backups::BackupSchedule, command::Timestamp, ids::ClusterId};
 use quoring_core::{
     config::{BackupPolicy, ClusterSettings},
-    coordinator::backups::chains::{Catalog, Name, Stage},
+    coordinator::backups::chains::Name,
 };
 use raft_store::random;
 
-use super::{
-    error::{Error, Failure},
-    location::Location,
-    storage::{CLAIM, COMPLETE, Folder, failed},
+use super::label::Label;
+use crate::runtime::{
+    backup::{
+        error::{Error, Failure},
+        location::Location,
+        storage::{CLAIM, COMPLETE, Folder, failed, length_if_whole},
+    },
+    tasks::spawn_blocking,
 };
-use crate::runtime::tasks::spawn_blocking;
 
-/// The file that a scheduled backup gets once it has been read back.
+/// The file that a scheduled backup gets once it has been read back. It has the [`Label`].
 const VERIFIED: &str = "verified";
 
 /// The content of the files that mean something only by their names.
@@ -32,8 +35,8 @@ const PROBE_PREFIX: &str = ".quoring-probe-";
 /// The age at which a probe is taken for that of a killed node, in milliseconds.
 const PROBE_TTL_MS: u64 = 600_000;
 
-/// The most backups whose files one listing looks at.
-const MAX_INSPECTED_BACKUPS: usize = 32;
+/// The most folders that are inspected at once.
+pub(super) const MAX_INSPECTIONS_IN_FLIGHT: usize = 16;
 
 /// The most files that are removed at once.
 const MAX_REMOVALS_IN_FLIGHT: usize = 8;
@@ -56,17 +59,32 @@ pub(crate) fn unapplied_schedule(file: &ClusterSettings, in_force: Option<Backup
     })
 }
 
-/// Returns the scheduled backups of all clusters in a destination, the newest first. Some may be unfinished.
-pub(crate) async fn scheduled_backups(location: &Location) -> Result<Vec<(Name, Location)>, Error> {
-    let (mut names, url) = (Destination::open(location).await?.backups().await?, location.to_string());
-    names.sort_unstable_by_key(|name| Reverse(name.begun));
-    names.into_iter().map(|name| Ok((name, name.within(&url).parse()?))).collect()
+/// Records in a backup's folder that the backup was read back.
+pub(crate) async fn mark_verified(backup: &Location, label: &Label) -> Result<(), Error> {
+    let label = serde_json::to_vec(label).expect("a label has texts and numbers");
+    let mark = async { Folder::open(backup).await?.0.create(VERIFIED.into(), label.into()).await };
+    mark.await.map_err(failed("write to", backup))
 }
 
-/// Records in a backup's folder that the backup was read back.
-pub(crate) async fn mark_verified(backup: &Location) -> Result<(), Error> {
-    let mark = async { Folder::open(backup).await?.0.create(VERIFIED.into(), NOTE.into()).await };
-    mark.await.map_err(failed("write to", backup))
+/// What the names and sizes of its files say about a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Condition {
+    /// The folder has no file of a backup.
+    Empty,
+    /// Nothing shows that it was ever complete.
+    Unfinished,
+    /// It was complete, and has lost a file or a part of one.
+    Damaged,
+    Whole {
+        bytes: u64,
+        is_verified: bool,
+    },
+}
+
+impl Condition {
+    pub(super) fn was_finished(self) -> bool {
+        !matches!(self, Self::Empty | Self::Unfinished)
+    }
 }
 
 /// An opened destination; cheap to clone.
@@ -76,6 +94,8 @@ pub(crate) struct Destination {
     folder: Folder,
     /// The markers and probes that it had when it was opened.
     hidden: Arc<[String]>,
+    /// The cluster of each scheduled backup among the entries of a directory.
+    writers: Arc<[u32]>,
 }
 
 fn marker(cluster: ClusterId) -> String {
@@ -91,8 +111,9 @@ fn is_of_backup(file: &str) -> bool {
 
 impl Destination {
     fn new(location: &Location, (folder, mut names): (Folder, Vec<String>)) -> Self {
+        let writers = names.iter().filter_map(|name| Some(Name::parse(name)?.cluster)).collect();
         names.retain(|name| name.starts_with(".quoring-"));
-        Self { location: location.clone(), folder, hidden: names.into() }
+        Self { location: location.clone(), folder, hidden: names.into(), writers }
     }
 
     pub(crate) async fn open(location: &Location) -> Result<Self, Error> {
@@ -116,7 +137,8 @@ impl Destination {
 
     /// Leaves a file in a directory by which the cluster knows it again.
     pub(crate) async fn mark(&self, cluster: ClusterId) -> Result<(), Error> {
-        if self.check_mark(cluster).is_err()
+        if self.is_directory()
+            && !self.hidden.contains(&marker(cluster))
             && let Err(error) = self.folder.clone().create(marker(cluster), NOTE.into()).await
             && self.folder.get(&marker(cluster)).await.is_err()
         {
@@ -129,7 +151,9 @@ impl Destination {
     /// disk, and be lost with it.
     pub(crate) fn check_mark(&self, cluster: ClusterId) -> Result<(), Error> {
         let (location, marker) = (&self.location, marker(cluster));
-        if !self.is_directory() || self.hidden.contains(&marker) {
+        // A cleanup by age deletes the mark first. A single folder may be from a job that outlived the mount.
+        let has_backups = self.writers.iter().filter(|writer| **writer == Name::tag(cluster)).count() > 1;
+        if !self.is_directory() || self.hidden.contains(&marker) || has_backups {
             return Ok(());
         }
         Err(Error::Storage(format!(
@@ -153,52 +177,72 @@ impl Destination {
         self.folder.get(name).await.map(drop).map_err(failed("read", &self.location))
     }
 
-    pub(crate) async fn remove_probe(&self, name: &str) -> Result<(), Error> {
-        self.folder.remove(name).await.map_err(failed("delete from", &self.location))
+    /// Removes a probe. Only a schedule that prunes needs that to work.
+    pub(crate) async fn remove_probe(&self, name: &str, policy: &BackupPolicy) -> Result<(), Error> {
+        match self.folder.remove(name).await.map_err(failed("delete from", &self.location)) {
+            Err(error) if !policy.never_prunes => Err(Error::Storage(format!(
+                "{error}; a schedule with --no-prune needs no permission to delete"
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Checks that this process can write, read and remove a file. Removes the probes of killed nodes, too.
-    pub(crate) async fn probe(&self, now: Timestamp) -> Result<(), Error> {
+    pub(crate) async fn probe(&self, policy: &BackupPolicy, now: Timestamp) -> Result<(), Error> {
         for name in self.hidden.iter() {
             let written_ms =
                 name.strip_prefix(PROBE_PREFIX).and_then(|rest| rest.split_once('-')?.0.parse().ok());
             if written_ms.is_some_and(|written_ms| now.0.abs_diff(written_ms) > PROBE_TTL_MS) {
                 // It may belong to another user.
-                let _ = self.remove_probe(name).await;
+                let _ = self.remove_probe(name, policy).await;
             }
         }
         let name = self.write_probe(now).await?;
-        self.read_probe(&name).await.and(self.remove_probe(&name).await)
+        self.read_probe(&name).await.and(self.remove_probe(&name, policy).await)
     }
 
-    async fn backups(&self) -> Result<Vec<Name>, Error> {
-        let folders = self.folder.folders().await.map_err(failed("read", &self.location))?;
-        Ok(folders.iter().filter_map(|folder| Name::parse(folder)).collect())
+    pub(super) async fn folders(&self) -> Result<Vec<String>, Error> {
+        self.folder.folders().await.map_err(failed("read", &self.location))
     }
 
-    /// Lists a cluster's backups. Each run removes the leftovers of the run before it, so the folders before
-    /// the two newest verified backups are taken as verified. Any other leftover expires with its chain.
-    pub(crate) async fn catalog(&self, cluster: ClusterId) -> Result<Catalog, Error> {
-        let (mut names, mut catalog, mut verified) = (self.backups().await?, Catalog::default(), 0);
-        names.retain(|name| name.is_of(cluster));
-        names.sort_unstable();
-        for (count, name) in names.into_iter().rev().enumerate() {
-            let is_recent = verified < 2 && count < MAX_INSPECTED_BACKUPS;
-            let stage = if is_recent { self.stage(name).await? } else { Stage::Verified };
-            verified += usize::from(stage == Stage::Verified);
-            catalog.insert(name, stage);
+    /// Returns the scheduled backups of all clusters. Some may be unfinished.
+    pub(crate) async fn backups(&self) -> Result<Vec<Name>, Error> {
+        Ok(self.folders().await?.iter().filter_map(|folder| Name::parse(folder)).collect())
+    }
+
+    pub(super) fn place_of(&self, folder: impl ToString) -> Location {
+        match self.location.clone() {
+            Location::Path(path) => Location::Path(path.join(folder.to_string()).components().collect()),
+            Location::S3 { bucket, prefix } => Location::S3 {
+                bucket,
+                prefix: [prefix, folder.to_string()].join("/").trim_matches('/').into(),
+            },
         }
-        Ok(catalog)
     }
 
-    async fn stage(&self, name: Name) -> Result<Stage, Error> {
-        let files = self.folder.child(&name.to_string()).names().await;
-        let files = files.map_err(failed(&format!("read {name} in"), &self.location))?;
-        Ok(match [COMPLETE, VERIFIED].map(|wanted| files.iter().any(|file| file == wanted)) {
-            [false, _] => Stage::Partial,
-            [true, false] => Stage::Complete,
-            [true, true] => Stage::Verified,
-        })
+    pub(super) async fn condition(&self, name: &str) -> Result<Condition, Error> {
+        let folder = if name.is_empty() { self.folder.clone() } else { self.folder.child(name) };
+        let inspect = async {
+            let sizes = folder.sizes().await?;
+            Ok(match [COMPLETE, VERIFIED].map(|file| sizes.contains_key(file)) {
+                [true, is_verified] => length_if_whole(&folder.get(COMPLETE).await?, &sizes)
+                    .map_or(Condition::Damaged, |bytes| Condition::Whole { bytes, is_verified }),
+                [false, true] => Condition::Damaged,
+                [false, false] if sizes.keys().any(|file| is_of_backup(file)) => Condition::Unfinished,
+                [false, false] => Condition::Empty,
+            })
+        };
+        inspect.await.map_err(failed("read", &self.place_of(name)))
+    }
+
+    /// Returns the label of a backup. Those of 0.3.0 have none.
+    pub(super) async fn label(&self, name: Name) -> Result<Option<Label>, Error> {
+        let folder = self.folder.child(&name.to_string());
+        match folder.get(VERIFIED).await {
+            Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok()),
+            Err(_) if folder.sizes().await.is_ok_and(|sizes| !sizes.contains_key(VERIFIED)) => Ok(None),
+            Err(error) => Err(failed("read", &self.place_of(name))(error)),
+        }
     }
 
     pub(crate) async fn remove(&self, name: Name) -> Result<(), Error> {

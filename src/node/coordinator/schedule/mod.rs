@@ -1,0 +1,12 @@
+//! The schedule of backups, on the coordinators' leader.
+
+mod changes;
+mod report;
+mod runs;
+
+pub(in crate::node) use self::report::{Report, report, status};
+pub(super) use self::{
+    changes::{first_options, preview, set},
+    report::jobs,
+    runs::run,
+};

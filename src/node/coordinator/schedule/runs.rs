@@ -1,0 +1,310 @@
+//! Runs the schedule of backups on the coordinators' leader. The core's `backups` makes the decisions.
+//!
+//! A run removes what failed jobs have left, records a job, writes its backup and reads it back, and then
+//! removes the expired chains. After a failure, it also removes them first. A node that loses the leadership
+//! finishes its run. Between runs, the leader looks for backups that others have deleted or added.
+
+use std::{sync::Arc, time::Duration};
+
+use quoring_api::{bodies::diagnosis::Severity, error::Error};
+use quoring_core::{
+    additions::{AddedCommand, AnyCommand},
+    config::{BackupPolicy, Schedule},
+    coordinator::{
+        backups::{Backups, Job, JobState, chains::Name},
+        recovery::NUMBER_JUMP,
+        state::State,
+    },
+};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::report::Report;
+use crate::{
+    cluster::{
+        diagnosis::words,
+        events::Kind,
+        replica::CoordinatorReplica,
+        rpc::backup::{ForgetBackup, GetBackups},
+    },
+    node::{
+        backup::job,
+        coordinator::{backups, group::propose, state::Coordinator},
+        events::{changes::Change, own},
+    },
+    runtime::backup::{
+        self, Destination,
+        scheduled::{Stock, Survey},
+    },
+};
+
+/// Interval between looks at the schedule.
+const SCHEDULE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Time limit for a call to the coordinator group.
+const SCHEDULE_CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time limit for trying or listing a destination. It outlasts the retries of a request to S3.
+const DESTINATION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Time limit for the removals of one run. The next run continues them.
+const PRUNE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+
+/// Interval between surveys of a directory, and of S3, whose requests cost money. Each run also makes one.
+const DIRECTORY_SURVEY_INTERVAL: Duration = Duration::from_secs(30);
+const S3_SURVEY_INTERVAL: Duration = Duration::from_secs(3_600);
+
+fn soon() -> Instant {
+    Instant::now() + SCHEDULE_CALL_TIMEOUT
+}
+
+/// Returns what a survey needs to know, once the cluster has data.
+pub(super) fn survey_of(state: &State, policy: BackupPolicy) -> Option<Survey> {
+    let map = state.map().filter(|map| !map.shards.is_empty() && !map.is_restoring())?;
+    Some(Survey {
+        cluster: map.cluster,
+        policy,
+        jobs: state.backups().scheduled().cloned().collect(),
+        is_recovered: map.epoch.0 >= NUMBER_JUMP,
+        confirmed: state.schedule_memory().confirmed,
+    })
+}
+
+/// Runs as long as this node is a member of the coordinator group, and starts backups while it leads.
+pub(in crate::node::coordinator) async fn run(coordinator: Arc<Coordinator>, group: CoordinatorReplica) {
+    let (node, mut survey_at) = (&coordinator.node, Instant::now());
+    while !node.is_stopping() && node.runs(&group) {
+        if coordinator.led_group().is_err() {
+            *coordinator.prune_error.lock() = None;
+            (*coordinator.backup_report.lock(), survey_at) = (Arc::default(), Instant::now());
+        } else if group.leads_with_whole_state()
+            && let Some(mut run) = Run::due(&coordinator, survey_at)
+        {
+            if !run.takes_backup {
+                // The next backup reports a destination that fails.
+                run.while_in_force(Box::pin(run.take_stock(true))).await;
+            } else if let Err(error) = Box::pin(run.back_up(&group)).await {
+                tracing::debug!(%error, "begin a scheduled backup");
+            }
+            let is_s3 = run.schedule.policy.to.starts_with("s3:");
+            survey_at = Instant::now() + if is_s3 { S3_SURVEY_INTERVAL } else { DIRECTORY_SURVEY_INTERVAL };
+        }
+        sleep(SCHEDULE_INTERVAL).await;
+    }
+}
+
+/// One run of the schedule, with the state that it was planned from.
+struct Run<'c> {
+    coordinator: &'c Coordinator,
+    schedule: Schedule,
+    jobs: Backups,
+    survey: Survey,
+    /// If not, only a survey is due.
+    takes_backup: bool,
+}
+
+impl<'c> Run<'c> {
+    fn due(coordinator: &'c Coordinator, survey_at: Instant) -> Option<Self> {
+        let (state, now) = (coordinator.shared.state(), coordinator.node.host.clock().now());
+        let schedule = state.backup_schedule()?;
+        // Only a backup of this cluster tells a later restore that the foreign ones do not continue its
+        // history.
+        let last = state.backups().scheduled().next().and_then(|job| Name::parse(&job.to));
+        let foreign = coordinator.backup_report.lock().foreign.first().map(|name| name.begun);
+        let is_overtaken = foreign.zip(last).is_some_and(|(begun, last)| last.begun < begun && begun < now);
+        let takes_backup = state.backups().due(&schedule, now)? == now || is_overtaken;
+        let survey = (takes_backup || survey_at <= Instant::now())
+            .then(|| survey_of(&state, schedule.policy.clone()))??;
+        Some(Self { coordinator, schedule, jobs: state.backups().clone(), survey, takes_backup })
+    }
+
+    async fn back_up(&mut self, group: &CoordinatorReplica) -> Result<(), Error> {
+        let (node, policy) = (&self.coordinator.node, &self.schedule.policy);
+        let after = self.jobs.scheduled().next().map(|job| job.id.clone());
+        let prepared = self.while_in_force(Box::pin(self.prepare())).await;
+        let (Some(prepared), Some(since)) = (prepared, self.schedule.since) else { return Ok(()) };
+        let catalog = prepared.as_ref().map(Stock::for_next_job).unwrap_or_default();
+        let mut job = Job {
+            id: format!("{}{}", Job::SCHEDULED_PREFIX, job::new_id()),
+            node: node.advertise.to_string(),
+            ..self.jobs.next_job(policy, &catalog, self.survey.cluster, node.host.clock().now())
+        };
+        let (id, name) = (job.id.clone(), Name::parse(&job.to));
+        let stock = prepared.map_err(|error| job.fail(error)).ok();
+        let ledger = stock.zip(name).map(|(stock, name)| stock.into_ledger(policy, name));
+        let begin = AddedCommand::BeginScheduledBackup { job: job.into(), after, since };
+        propose(group, &AnyCommand::Added(begin), soon()).await?.into_result()?;
+        let job =
+            Box::pin(job::run(node.router.clone(), backups::recorded(self.coordinator, &id)?, ledger)).await;
+        let Some((job, good)) = job.filter(|job| job.state == JobState::Done).zip(name) else {
+            return Ok(());
+        };
+        self.survey.jobs.insert(0, job);
+        if let Some(pruned) = self.while_in_force(Box::pin(self.prune(good))).await {
+            let error = pruned.inspect_err(|error| tracing::warn!(%error, "prune backups")).err();
+            *self.coordinator.prune_error.lock() = error.map(|error| error.to_string());
+        }
+        Ok(())
+    }
+
+    /// Gives up some work when the policy changes. A longer `keep` thus stops a pruning, and a new
+    /// destination does not wait for one that hangs.
+    async fn while_in_force<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let is_in_force = || {
+            self.coordinator
+                .shared
+                .state()
+                .backup_schedule()
+                .is_some_and(|it| it.policy == self.schedule.policy)
+        };
+        let replaced = async {
+            while is_in_force() {
+                sleep(SCHEDULE_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = replaced => None,
+            result = work => Some(result),
+        }
+    }
+
+    /// Makes sure that the destination is there, and frees the space that failed jobs have taken.
+    async fn prepare(&self) -> Result<Stock, backup::Error> {
+        let (destinations, policy) = (&self.coordinator.destinations, &self.schedule.policy);
+        let mut listed = self.take_stock(true).await;
+        // No request has marked the directory of a `cluster.toml`.
+        if listed.is_err() && !policy.to.starts_with("s3:") && !self.jobs.has_written_to(&policy.to) {
+            destinations.try_everywhere(policy, false, Instant::now() + DESTINATION_TIMEOUT).await?;
+            listed = self.take_stock(true).await;
+        }
+        let (destination, stock) = listed?;
+        // This must not prevent a backup. The pruning tries again, and reports the error.
+        let _ = self.remove(&destination, &stock, stock.leftovers(policy)).await;
+        if self.jobs.scheduled().next().is_some_and(|job| job.state == JobState::Failed)
+            && let Err(error) = Box::pin(self.make_room(&destination, &stock)).await
+        {
+            tracing::warn!(%error, "prune backups after a failure");
+            *self.coordinator.prune_error.lock() = Some(error.to_string());
+        }
+        if destination.is_directory() && !policy.never_prunes {
+            let (probed, now) = (policy.clone(), self.coordinator.node.host.clock().now());
+            let probe = Box::pin(async move { destination.probe(&probed, now).await });
+            destinations.step(&policy.to, Instant::now() + DESTINATION_TIMEOUT, probe).await?;
+        }
+        Ok(stock)
+    }
+
+    /// Removes the chains that would expire with the next backup, which may not fit beside them. The last
+    /// good backup is first read back again, because damage to it may be the cause of the failure.
+    async fn make_room(&self, destination: &Destination, stock: &Stock) -> Result<(), backup::Error> {
+        let policy = &self.schedule.policy;
+        let done = self.jobs.scheduled().find(|job| job.state == JobState::Done).cloned();
+        let Some(done) = done else { return Ok(()) };
+        let good = Name::parse(&done.to).filter(|name| name.within(&policy.to) == done.to);
+        let Some(good) = good else { return Ok(()) };
+        let now = self.coordinator.node.host.clock().now();
+        let (mut names, removed) = (stock.prunable_by_next(policy, now), stock.leftovers(policy));
+        names.retain(|name| name.chain < good.chain && !removed.contains(name));
+        if names.is_empty() {
+            return Ok(());
+        }
+        let deadline = Instant::now() + PRUNE_TIMEOUT;
+        let verify = Box::pin(async move {
+            let key = job::read_key(done.key_file.clone()).await?;
+            // A step outlives its deadline, and long reads must not pile up.
+            let verified = timeout_at(deadline, job::verify(&done, key.as_ref())).await;
+            verified.unwrap_or_else(|_| Err(backup::Error::Storage(format!("reading {good} takes too long"))))
+        });
+        self.coordinator.destinations.step(&policy.to, deadline, verify).await.map_err(|error| {
+            backup::Error::Storage(format!("the last good backup, {good}, no longer verifies: {error}"))
+        })?;
+        self.remove(destination, stock, names).await
+    }
+
+    /// Surveys the destination, and publishes the report.
+    async fn take_stock(&self, is_thorough: bool) -> Result<(Destination, Stock), backup::Error> {
+        let deadline = Instant::now() + DESTINATION_TIMEOUT;
+        let surveyed = self.coordinator.destinations.survey(&self.survey, is_thorough, deadline).await;
+        let surveyed = surveyed.and_then(|it| it.0.check_mark(self.survey.cluster).map(|()| it));
+        let mut report = self.coordinator.backup_report.lock();
+        match &surveyed {
+            Ok((_, stock)) => *report = Report::new(&self.schedule.policy.to, stock).into(),
+            Err(_) => Arc::make_mut(&mut report).oldest_restorable = None,
+        }
+        surveyed
+    }
+
+    /// Removes what has expired, now that the backup `good` is verified.
+    async fn prune(&self, good: Name) -> Result<(), backup::Error> {
+        let (policy, (destination, stock)) = (&self.schedule.policy, self.take_stock(false).await?);
+        let (mut names, expired) = (stock.leftovers(policy), stock.prunable(policy, good));
+        names.retain(|name| !expired.contains(name));
+        names.extend(expired);
+        if names.is_empty() || !stock.restorable().contains(&good) {
+            return Ok(());
+        }
+        self.remove(&destination, &stock, names).await.and(self.take_stock(false).await.map(drop))
+    }
+
+    /// Removes backups that were listed after the end of the survey's newest job, `last`.
+    ///
+    /// **No removal touches the work of a later job.** The coordinators confirm after the listing that `last`
+    /// is still the newest job, so the listing has no later backup. Later backups have new names, and build
+    /// only on the newest chain. A node may therefore be paused here for a week, and then go on.
+    async fn remove(
+        &self,
+        destination: &Destination,
+        stock: &Stock,
+        names: Vec<Name>,
+    ) -> Result<(), backup::Error> {
+        let (router, to) = (&self.coordinator.node.router, &self.schedule.policy.to);
+        if names.is_empty() {
+            return Ok(());
+        }
+        let last = self.survey.jobs.first().map(|job| &*job.id);
+        let Ok(jobs) = router.coordinate(GetBackups, soon()).await else { return Ok(()) };
+        if jobs.iter().rfind(|job| job.is_scheduled()).map(|job| &*job.id) != last {
+            return Ok(());
+        }
+        let (deadline, mut stuck_chain, mut result) = (Instant::now() + PRUNE_TIMEOUT, None, Ok(()));
+        let mut pruning = Pruning { run: self, deleted: Vec::new() };
+        for name in names {
+            // A backup that cannot be removed keeps its bases.
+            if stuck_chain == Some(name.chain) || Instant::now() >= deadline {
+                continue;
+            }
+            let (destination, url) = (destination.clone(), name.within(to));
+            let removal = Box::pin(async move { destination.remove(name).await });
+            if let Err(error) = self.coordinator.destinations.step(to, deadline, removal).await {
+                (stuck_chain, result) = (Some(name.chain), result.and(Err(error)));
+                continue;
+            }
+            pruning.deleted.extend(stock.was_verified(name).then_some(name));
+            if let Some(job) =
+                self.survey.jobs.iter().skip(1).find(|job| job.to == url && job.state == JobState::Done)
+            {
+                // If this fails, the list shows the backup until newer jobs replace it.
+                let _ = router.coordinate(ForgetBackup(job.id.clone()), soon()).await;
+            }
+        }
+        result
+    }
+}
+
+/// Records the event of a pruning at its end, even if a change of the schedule has interrupted it.
+struct Pruning<'r> {
+    run: &'r Run<'r>,
+    deleted: Vec<Name>,
+}
+
+impl Drop for Pruning<'_> {
+    fn drop(&mut self) {
+        let Some((first, last)) = self.deleted.iter().min().zip(self.deleted.iter().max()) else { return };
+        let (count, policy) =
+            (words::counted(self.deleted.len(), "backup"), self.run.schedule.policy.document());
+        let names = if first == last { first.to_string() } else { format!("{first} to {last}") };
+        let text =
+            format!("the schedule pruned {count} older than {} from {}: {names}", policy.keep, policy.to);
+        own::record_in(&self.run.coordinator.node, None, [Change::new(Kind::Backup, Severity::Notice, text)]);
+    }
+}
