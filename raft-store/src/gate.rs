@@ -35,6 +35,7 @@ pub struct Gate(Arc<watch::Sender<Holds>>, Arc<Disk>);
 struct Disk {
     is_full: AtomicBool,
     is_reserve_used: AtomicBool,
+    space: parking_lot::Mutex<Option<(u64, u64)>>,
 }
 
 impl Default for Gate {
@@ -75,6 +76,16 @@ impl Gate {
     /// Sets whether the disk lacks its reserve, too, while it is full.
     pub fn set_reserve_used(&self, is_used: bool) {
         self.1.is_reserve_used.store(is_used, Ordering::Relaxed);
+    }
+
+    /// Sets the free bytes and the reserve of the disk while it is full. It is not for programs.
+    #[doc(hidden)]
+    pub fn set_space(&self, free_bytes: u64, reserve_bytes: u64) {
+        *self.1.space.lock() = Some((free_bytes, reserve_bytes));
+    }
+
+    pub(crate) fn space(&self) -> Option<(u64, u64)> {
+        *self.1.space.lock()
     }
 
     pub(crate) fn is_reserve_used(&self) -> bool {

@@ -120,7 +120,10 @@ impl Directory {
         let mut log_options = options::log(options, log_env.as_ref(), &cache)?;
         log_options
             .set_disable_auto_compactions(markers.as_ref().is_some_and(|markers| markers.has(Damage::Log)));
-        let data_options = options::data(options, data_env.as_ref(), &cache, corruption.is_some())?;
+        let mut data_options = options::data(options, data_env.as_ref(), &cache, corruption.is_some())?;
+        let disk_bytes =
+            space::disk_bytes(&dir).filter(|_| !in_memory && !options.stepped).unwrap_or(u64::MAX);
+        let file_bytes = options::fit_to_disk(&mut data_options, options.reserve_bytes, disk_bytes);
         let log = DB::open(&log_options, &log_dir).map_err(StoreError::engine("open the log"))?;
         let format = check_format(
             &log,
@@ -167,7 +170,7 @@ impl Directory {
             written.map_err(StoreError::file("write", &dir.join(LOCK_FILE)))?;
         }
         markers.as_ref().map(|markers| markers.set_begun(false)).transpose()?;
-        let staging = Staging { dir: snapshot_dir, options: Arc::new(data_options), in_memory };
+        let staging = Staging { dir: snapshot_dir, options: Arc::new(data_options), in_memory, file_bytes };
         Ok(Directory { id, log, data, staging, cache, markers, corruption, lock: lock.map(Arc::new) })
     }
 }

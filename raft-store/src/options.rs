@@ -200,6 +200,20 @@ pub(crate) fn data(
     Ok(opts)
 }
 
+/// Makes the compactions of the data fit into the reserve of a small disk, and returns the size of a file.
+///
+/// A compaction frees its inputs only at its end. With the usual sizes, a store of 90 MiB is one level, which
+/// every compaction rewrites. A large disk keeps those sizes whatever its reserve, as it would have too many
+/// files.
+pub(crate) fn fit_to_disk(opts: &mut rocksdb::Options, reserve_bytes: u64, disk_bytes: u64) -> u64 {
+    let room = reserve_bytes.min(disk_bytes / 2).max(disk_bytes / 64);
+    let compaction_bytes = (room / 2).clamp(COMPACTION_MAX_BYTES / 32, COMPACTION_MAX_BYTES);
+    opts.set_max_compaction_bytes(compaction_bytes);
+    opts.set_max_bytes_for_level_base(compaction_bytes / 2);
+    opts.set_target_file_size_base(compaction_bytes / 8);
+    compaction_bytes / 8
+}
+
 /// Returns the options that both instances share. `further` has those without a function in the binding, in
 /// RocksDB's own syntax.
 fn base(

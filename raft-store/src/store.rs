@@ -469,6 +469,15 @@ impl Store {
         }
     }
 
+    /// Deletes the state of one group, whose state machine must be dropped. The group keeps its vote and the
+    /// end of its log, and then [needs a snapshot](Store::needs_snapshot). Blocks. It is not for programs.
+    #[doc(hidden)]
+    pub fn discard_state_of(&self, group: u64) -> Result<(), StoreError> {
+        let Inner { logs, data, lifecycle, .. } = &*self.inner;
+        let _closing = lifecycle.lock();
+        rebuild::discard(data, logs, group)
+    }
+
     /// Returns whether a state with a bad block was set aside, and is still on the disk. Blocks.
     pub fn has_replaced_states(&self) -> bool {
         self.inner.health.markers().is_some_and(|markers| !quarantine::replaced(markers.dir()).is_empty())

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line},
-    operations::review::Review,
+    operations::{obstacles::Obstacles, review::Review},
     show,
 };
 
@@ -107,9 +107,10 @@ pub(super) async fn execute(client: &Client, command: CoordinatorsCommand) -> Re
 
 /// Waits until the change of the group's members is complete.
 async fn wait_until_done(client: &Client, mut done: bool) -> Result<(), Failure> {
-    let deadline = Instant::now() + CHANGE_TIMEOUT;
+    let (began, mut obstacles) = (Instant::now(), Obstacles::default());
     while !done {
-        if Instant::now() >= deadline {
+        obstacles.explain(client, began).await;
+        if began.elapsed() >= CHANGE_TIMEOUT {
             return Err(Failure::Failed(format!(
                 "the change of the coordinators is still in progress after {} s, and continues; to see it, run \
                  `quoring coordinators`",

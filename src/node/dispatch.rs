@@ -45,7 +45,7 @@ use crate::{
             recovery::{DiscardLog, GiveUp, Inspect, Reach},
             settings::GetSupported,
             shard::{
-                self, FindSplitPoint, NeedsReplica, ReportFullReplicas, ResetTime, ShardQuery,
+                self, FindSplitPoint, MeasureShard, NeedsReplica, ReportFullReplicas, ResetTime, ShardQuery,
                 TransferLeadership,
             },
             verify::{DescribeCopy, FenceReplica, HashReplica, PinReplicas, ReadCopy},
@@ -233,6 +233,7 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         ResetTime(ResetTime { group }) => replica(node, group)?.reset_time(deadline).await,
         FindSplitPoint(FindSplitPoint { group, key_range }) => find_split_point(node, group, key_range).await,
         ReportFullReplicas(report) => full_disk::compare_sizes(node, report).await,
+        MeasureShard(MeasureShard(group)) => full_disk::size_of(node, replica(node, group)?).await,
 
         WeighSource(WeighSource(source)) => merges::measure(node, source, deadline).await,
         StartTarget(order) => merges::start(&roles.require_worker()?.node, order).await,

@@ -22,6 +22,14 @@ pub(crate) fn free_bytes(dir: &Path) -> Option<u64> {
     rustix::fs::statvfs(dir).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
+/// Returns the size of a directory's disk, if it can be measured. Blocks.
+pub(crate) fn disk_bytes(dir: &Path) -> Option<u64> {
+    rustix::fs::statvfs(dir)
+        .ok()
+        .map(|disk| disk.f_blocks.saturating_mul(disk.f_frsize))
+        .filter(|bytes| *bytes > 0)
+}
+
 pub(crate) struct DiskSpace {
     /// `None` if the store is in memory.
     dir: Option<PathBuf>,
@@ -55,7 +63,11 @@ impl DiskSpace {
         if let Some(gate) = &self.gate {
             match (gate.is_disk_full(), gate.is_reserve_used()) {
                 (false, _) => self.record(u64::MAX, 0),
-                (true, false) => self.record(SIMULATED_RESERVE_BYTES, SIMULATED_RESERVE_BYTES),
+                (true, false) => {
+                    let (free, reserve) =
+                        gate.space().unwrap_or((SIMULATED_RESERVE_BYTES, SIMULATED_RESERVE_BYTES));
+                    self.record(free, reserve);
+                }
                 (true, true) => self.record(0, SIMULATED_RESERVE_BYTES),
             }
         } else if let Some(dir) = &self.dir {

@@ -161,6 +161,11 @@ impl Logs {
         self.write_durably(Change::Meta { name: record_name(name), value: value.to_vec() })
     }
 
+    /// Makes all earlier changes durable. Blocks.
+    pub(crate) fn sync(&self) -> Result<(), StoreError> {
+        self.write_durably(Change::Sync)
+    }
+
     /// Writes a change that belongs to no group. Blocks until it is durable.
     fn write_durably(&self, change: Change) -> Result<(), StoreError> {
         let (sender, receiver) = sync_channel(1);

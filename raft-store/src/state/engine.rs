@@ -56,6 +56,8 @@ pub(crate) struct Staging {
     /// The options of the data instance, which also count its reads.
     pub(crate) options: Arc<rocksdb::Options>,
     pub(crate) in_memory: bool,
+    /// The size at which a file is closed and the next one begun.
+    pub(crate) file_bytes: u64,
 }
 
 /// The data instance.
@@ -508,7 +510,12 @@ mod tests {
         let cache = Cache::new_hyper_clock_cache(CACHE_MIN_BYTES, 0);
         let options = options::data(&Options::at(dir), None, &cache, false).unwrap();
         let db = DB::open(&options, dir).unwrap();
-        let staging = Staging { dir: dir.to_owned(), options: Arc::new(options), in_memory: false };
+        let staging = Staging {
+            dir: dir.to_owned(),
+            options: Arc::new(options),
+            in_memory: false,
+            file_bytes: 64 << 20,
+        };
         Data::open(db, staging, Arc::new(Health::new(None, None)), None, None).unwrap()
     }
 

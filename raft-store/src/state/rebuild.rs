@@ -1,4 +1,4 @@
-//! Discards a corrupted state and installs another replica's in its place.
+//! Discards a corrupted or stale state and installs another replica's in its place.
 //!
 //! This is safe because a Raft voter is its vote and its log, and **neither is touched**. The state is a
 //! function of the committed entries up to its applied log id, and another replica's state at its applied log
@@ -39,6 +39,17 @@ pub(crate) fn freeze(data: &Data) -> Result<(), StoreError> {
             Err(StoreError::InUse(used.id))
         }
     }
+}
+
+/// See [`crate::Store::discard_state_of`]. Each step is durable before the next, so a crash leaves either the
+/// whole state or a log that [lacks](lacks_state) one. A log that began at its first entry would instead be
+/// applied again, and bring the old state back.
+pub(crate) fn discard(data: &Data, logs: &Logs, id: u64) -> Result<(), StoreError> {
+    let Some(applied) = data.last_applied(id) else { return Ok(()) };
+    data.flush()?;
+    logs.open(id).purge(&logs.writer, applied)?;
+    logs.sync()?;
+    data.drop_group(id)
 }
 
 /// Returns whether a group lacks the state before its log.

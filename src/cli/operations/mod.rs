@@ -1,5 +1,6 @@
 //! The commands that change workers and shards. Each shows its plan and asks (docs/operations/changes.md).
 
+pub(super) mod obstacles;
 pub(super) mod review;
 
 use std::time::Duration;
@@ -13,7 +14,7 @@ use quoring_client::Client;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use self::review::Review;
+use self::{obstacles::Obstacles, review::Review};
 use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line},
@@ -141,6 +142,7 @@ pub(super) fn held_shards(cluster: &Cluster, id: &WorkerId) -> usize {
 /// Waits until no shard has a replica on a draining worker.
 pub(super) async fn until_drained(client: &Client, id: &WorkerId) -> Result<(), Failure> {
     let (mut least, mut since) = (usize::MAX, Instant::now());
+    let mut obstacles = Obstacles::default();
     loop {
         let cluster = client.cluster().await?;
         if !cluster.workers.iter().any(|worker| worker.id == *id) {
@@ -154,6 +156,7 @@ pub(super) async fn until_drained(client: &Client, id: &WorkerId) -> Result<(), 
             (least, since) = (holds, Instant::now());
             print_line(&format!("{id} still holds {least} shards"))?;
         }
+        obstacles.explain(client, since).await;
         if since.elapsed() >= DRAIN_STALL_TIMEOUT {
             let waited = DRAIN_STALL_TIMEOUT.as_secs();
             return Err(Failure::Failed(format!(

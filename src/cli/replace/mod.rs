@@ -24,6 +24,7 @@ use super::{
     exit::{Failure, print_line},
     operations::{
         DRAIN_POLL_INTERVAL, DRAIN_STALL_TIMEOUT, held_shards,
+        obstacles::Obstacles,
         review::{Review, accepted, unchanged},
     },
 };
@@ -204,6 +205,7 @@ impl Replacement {
     /// Takes the steps after the first, each when the cluster is ready for it.
     async fn finish(&self, target: &Target) -> Result<(), Failure> {
         let (mut last, mut since) = ((String::new(), 0), Instant::now());
+        let mut obstacles = Obstacles::default();
         loop {
             let cluster = target.clone().call(|client| async move { client.cluster().await }).await;
             let cluster = cluster.map_err(unfinished)?;
@@ -235,6 +237,7 @@ impl Replacement {
                     return Err(unfinished(error));
                 }
             }
+            obstacles.explain(&target.client(), since).await;
             if since.elapsed() >= DRAIN_STALL_TIMEOUT {
                 return Err(unfinished(format!(
                     "no progress for {} s ({})",

@@ -14,7 +14,7 @@ use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line},
     hints,
-    operations::review::Review,
+    operations::{obstacles::Obstacles, review::Review},
 };
 
 /// Poll interval while waiting for the shards.
@@ -110,7 +110,9 @@ async fn report(
 
 async fn wait_for_shards(client: &Client) -> Result<(), Failure> {
     let (mut least, mut since) = (usize::MAX, Instant::now());
+    let mut obstacles = Obstacles::default();
     while since.elapsed() < NO_PROGRESS_TIMEOUT {
+        obstacles.explain(client, since).await;
         match client.cluster().await.map(|cluster| cluster.pending.shards) {
             Ok(0) => return print_line("every shard has its replicas"),
             Ok(left) if left < least => {

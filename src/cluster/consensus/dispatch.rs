@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quoring_api::ids::GroupId;
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -11,6 +12,7 @@ use super::{
     host::Host,
     leadership_check,
     replication::receiver,
+    snapshot::transfer,
     staleness::READ_INDEX_TIMEOUT,
     types::AppendRequest,
     wire::{self, Answer, method},
@@ -47,9 +49,27 @@ impl Host {
         }
         match self.get(id) {
             Some(group) => self.dispatch_to(group, from, method, body, reply),
+            None if (method::SNAPSHOT_BEGIN..=method::SNAPSHOT_END).contains(&method)
+                && self.note_refill(id) =>
+            {
+                self.dispatch_refill(id, from, method, body, reply);
+            }
             None => {
                 self.record_missed(id);
                 reject(reply, format!("group {id} is not on this node"));
+            }
+        }
+    }
+
+    fn dispatch_refill(self: &Arc<Self>, id: GroupId, from: &Conn, method: u8, body: Bytes, reply: Reply) {
+        let Some(node) = from.peer().node else { return };
+        let (snapshots, key) = (&self.incoming_snapshots, (id, node));
+        match method {
+            method::SNAPSHOT_BEGIN => reply.send(wire::answer(&snapshots.begin(key, &body))),
+            method::SNAPSHOT_CHUNK => respond(reply, snapshots.chunk(key, body)),
+            _ => {
+                let (host, received) = (self.clone(), snapshots.end(key, body));
+                respond(reply, async move { host.refill(id, received.await?).await });
             }
         }
     }
@@ -107,9 +127,10 @@ impl Host {
                     method::SNAPSHOT_BEGIN => reply.send(wire::answer(&snapshots.begin(key, &body))),
                     method::SNAPSHOT_CHUNK => respond(reply, snapshots.chunk(key, body)),
                     _ => {
-                        let installed = snapshots.end(key, group.raft.clone(), body);
+                        let received = snapshots.end(key, body);
                         tokio::spawn(async move {
-                            let installed = installed.await;
+                            let installed =
+                                async { transfer::install(&group.raft, received.await?).await }.await;
                             if installed.is_err() || group.follower.acks.try_ack() {
                                 reply.send(wire::answer(&installed));
                             }

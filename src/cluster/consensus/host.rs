@@ -2,7 +2,7 @@
 
 use std::{
     any::Any,
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
@@ -94,6 +94,8 @@ pub struct Host {
     /// Held while a group starts, stops or is wiped: a group that is being removed must not start again.
     lifecycle: tokio::sync::Mutex<()>,
     pub(super) incoming_snapshots: IncomingSnapshots,
+    /// The groups that have given up their states, and when a leader last offered a new one (`refill.rs`).
+    pub(super) refills: Mutex<BTreeMap<GroupId, Instant>>,
     pub(super) throttle: Arc<SnapshotThrottle>,
     sent_appends: SentAppends,
     outbox: Outbox,
@@ -125,6 +127,7 @@ impl Host {
             groups: Arc::default(),
             lifecycle: tokio::sync::Mutex::default(),
             incoming_snapshots,
+            refills: Mutex::default(),
             throttle: Arc::default(),
             sent_appends: SentAppends::default(),
             outbox: Outbox::default(),
@@ -288,6 +291,7 @@ impl Host {
             if !self.closed.load(Ordering::Relaxed) {
                 groups.insert(id, group.clone());
                 self.missed.lock().remove(&id);
+                self.refills.lock().remove(&id);
                 return Ok(group);
             }
         }
@@ -297,10 +301,16 @@ impl Host {
 
     /// Stops a group; its data stays on disk. On return, it can be started again.
     pub async fn stop(&self, id: GroupId) {
+        self.while_stopped(id, async {}).await;
+    }
+
+    /// Stops a group, and does some work before any group can start again.
+    pub(crate) async fn while_stopped<T>(&self, id: GroupId, work: impl Future<Output = T>) -> T {
         let _guard = self.lifecycle.lock().await;
         self.stop_raft(id).await;
         // Also if the group did not run: an earlier call may have been cancelled here.
         self.store.machine_dropped(id.0).await;
+        work.await
     }
 
     /// The group's state machine may still apply entries afterwards.

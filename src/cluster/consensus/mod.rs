@@ -23,6 +23,7 @@ pub mod membership;
 mod proposer;
 mod read_index;
 pub mod rebuild;
+mod refill;
 mod replication;
 mod room;
 pub(crate) mod snapshot;

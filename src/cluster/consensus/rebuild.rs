@@ -164,6 +164,7 @@ impl Host {
     ) -> Result<(), Error> {
         let failed = |error: &dyn std::fmt::Display| Error::Unavailable(error.to_string());
         let needs = self.store().min_snapshot_index(group.0);
+        let meter = self.incoming_snapshots.meter(group).map_err(Error::Unavailable)?;
         let report = self.request_state_report(group, peer).await?;
         let is_of_use = match report {
             StateReport::Intact(applied) => applied >= needs,
@@ -186,9 +187,11 @@ impl Host {
             let chunk: Bytes = self
                 .call_for_state(peer, ConnectionClass::Bulk, method::STATE_CHUNK, body, STATE_CHUNK_TIMEOUT)
                 .await?;
+            meter.admit(chunk.len() as u64).await.map_err(Error::Unavailable)?;
             let chunk = Chunk::decode(chunk).map_err(|error| failed(&error))?;
             sink.push(chunk).await.map_err(|error| failed(&error))?;
         }
+        meter.finish();
         let staged = sink.finish().await.map_err(|error| failed(&error))?;
         let store = self.store().clone();
         let filled = spawn_blocking(move || store.restore(staged)).await;

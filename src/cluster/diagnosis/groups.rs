@@ -140,8 +140,14 @@ pub(super) fn effect_of_full_disk(nodes: &Nodes<'_>, groups: &[Group], shards: &
         nodes.map.settings.version < ClusterVersion::OPTIONS || !is_majority(with_room, up.len() + down.len())
     };
     let affected = groups.iter().map(|group| &group.voters).filter(|voters| shards.contains(&voters.group));
+    let lacks_node = affected.clone().filter(refuses).any(|voters| !voters.down.is_empty());
     match affected.filter(refuses).map(|voters| voters.group).collect::<Vec<_>>().as_slice() {
         [] => "its shards go on with one replica fewer".to_owned(),
+        refusing if lacks_node => format!(
+            "writes that need more space are refused in {}; if the replica here is behind, reads, deletes and \
+             moves fail too, until the disk has space or the node that is down returns",
+            words::shards(refusing)
+        ),
         refusing => format!("writes that need more space are refused in {}", words::shards(refusing)),
     }
 }

@@ -48,7 +48,12 @@ calls! {
     82 ResetTime => u64;
     83 FindSplitPoint => Option<Position>;
     84 ReportFullReplicas => ();
+    85 MeasureShard => u64;
 }
+
+/// Asks a replica how many bytes it takes on its disk. A node of 0.3.0 refuses this.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MeasureShard(pub(crate) GroupId);
 
 /// Tells a leader how much space the replicas on a full disk take. It needs cluster version 12.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

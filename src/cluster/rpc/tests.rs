@@ -403,8 +403,9 @@ fn calls_to_nodes_and_shards_have_fixed_bytes() {
             &(),
             "",
         ),
+        row(shard::MeasureShard(group), "03", &300, "ac02"),
     ];
-    assert_eq!(rows, [80, 81, 82, 83, 84]);
+    assert_eq!(rows, [80, 81, 82, 83, 84, 85]);
     assert_eq!(rows, shard::METHODS, "a call without a row");
 }
 

@@ -46,7 +46,10 @@ pub(in crate::node) fn not_ready(node: &Node) -> Option<NotReady> {
         let corruption = corruption.unwrap_or_else(|| "this node is marked as damaged".to_owned());
         return Some(NotReady::Corrupt { corruption, blocked_by });
     }
-    let groups = store.groups_needing_snapshot().len();
+    // A replica that makes room was paused before, and the node serves through the other replicas as it did
+    // then.
+    let bare = store.groups_needing_snapshot().into_iter();
+    let groups = bare.filter(|id| !node.host.expects_refill(GroupId(*id))).count();
     (groups > 0).then_some(NotReady::Rebuilding(groups))
 }
 
@@ -108,7 +111,7 @@ pub(in crate::node) async fn rebuild(node: Arc<Node>) {
     while !node.is_stopping() {
         if let Some(me) = node.id() {
             let bare = node.host.store().groups_needing_snapshot().into_iter().map(GroupId);
-            let bare = bare.filter(|id| *id != GroupId::COORDINATOR);
+            let bare = bare.filter(|id| *id != GroupId::COORDINATOR && !node.host.is_being_refilled(*id));
             let node = &node;
             let rebuild_group = |id: GroupId| async move {
                 for other in others(node, id, me) {

@@ -90,6 +90,34 @@ pub(in crate::node) async fn discard_damaged(
     Ok(())
 }
 
+/// Deletes the state of a shard whose snapshot has no room beside it. The replica keeps its vote and the end
+/// of its log, and is silent until it has a state again, so a majority must have whole copies without it.
+///
+/// The node asks a second time after it has stopped the replica, and a stopped replica counts for no other
+/// node. For example, A and B of five voters are full, and E is down. Each may at first rely on C, D and the
+/// other. But whichever of them stops later finds only C and D, and keeps its copy.
+pub(in crate::node) async fn discard_stale(
+    node: &Node,
+    group: GroupId,
+    attempt: &Attempt,
+) -> Result<(), String> {
+    let (mut evidence, groups) = (Evidence::new(node, Loss::Votes, attempt), [group]);
+    evidence.prove(&groups).await?;
+    let discard = async {
+        evidence.note_applied();
+        let second_check = timeout(FINAL_CHECK_TIMEOUT, evidence.prove(&groups)).await;
+        second_check.map_err(|_| "the other replicas do not answer")??;
+        // The stopped replica holds on to its cells.
+        drop(evidence);
+        node.host.expect_refill(group);
+        blocking(node.host.store(), move |store| store.discard_state_of(group.0)).await
+    };
+    match node.host.is_misfit(group) {
+        true => node.host.while_stopped(group, discard).await,
+        false => Err("a snapshot may fit by now".into()),
+    }
+}
+
 /// Deletes the states that were set aside for a bad block, once this node has a complete one again, and a
 /// majority of the other voters of each group has a whole copy.
 pub(in crate::node) async fn delete_replaced_states(node: Arc<Node>) {

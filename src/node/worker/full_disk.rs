@@ -2,7 +2,8 @@
 //! check whether catching up would give it space.
 //!
 //! A paused replica misses the deletes, too. If its own data has filled the disk, it would therefore stay
-//! full for ever, even beside a shard that is empty by now.
+//! full for ever, even beside a shard that is empty by now. If catching up takes a snapshot that does not
+//! fit, [`super::stale_copies`] makes room.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -53,8 +54,7 @@ pub(super) async fn report_sizes(node: Arc<Node>) {
         sleep(SIZE_REPORT_INTERVAL).await;
         let store = node.host.store();
         least.retain(|id, _| store.available_bytes() == 0 && node.host.get(*id).is_some());
-        // Measuring takes a flush, and one that finds no space ends the node.
-        if store.free_bytes() < store.reserve_bytes() / 4 {
+        if !can_flush(&node) {
             continue;
         }
         let mut shards = ShardReplica::all(&node.host);
@@ -102,6 +102,19 @@ pub(in crate::node) async fn compare_sizes(node: &Node, report: ReportFullReplic
         shard.let_catch_up(report.node, if has_shrunk(&shard, bytes) { applied } else { 0 });
     }
     Ok(())
+}
+
+/// Returns whether the disk has space for a flush. One that finds none ends the node.
+pub(super) fn can_flush(node: &Node) -> bool {
+    node.host.store().free_bytes() >= node.host.store().reserve_bytes() / 4
+}
+
+/// Returns the bytes of a replica on the disk.
+pub(in crate::node) async fn size_of(node: &Node, shard: ShardReplica) -> Result<u64, Error> {
+    if can_flush(node) {
+        measure(node, vec![shard.clone()]).await?;
+    }
+    Ok(shard.size().bytes)
 }
 
 /// Measures shards after a flush, because their sizes omit what is only in memory.

@@ -15,6 +15,7 @@ pub(super) mod replicas;
 mod served_time;
 mod sessions;
 mod splits;
+mod stale_copies;
 pub(super) mod state;
 mod transactions;
 pub(super) mod wipe;
@@ -36,5 +37,6 @@ pub(super) async fn run(worker: Arc<Worker>) {
     tasks.spawn("maintain datacenters", datacenters::run(worker.clone()));
     tasks.spawn("hand over from a full disk", full_disk::hand_over(node.clone()));
     tasks.spawn("report full replicas", full_disk::report_sizes(node.clone()));
+    tasks.spawn("make room for snapshots", stale_copies::make_room(node.clone()));
     heartbeat::run(worker).await;
 }

@@ -33,9 +33,6 @@ use crate::{
     types::SnapshotMeta,
 };
 
-/// Size at which a received file is closed and the next one begun, in bytes.
-const FILE_BYTES: u64 = 64 << 20;
-
 self_cell::self_cell! {
     /// An open file together with the options that it borrows.
     struct FileWriter {
@@ -81,7 +78,7 @@ impl SnapshotFiles {
             }
         };
         let written = writer.with_dependent_mut(|_, file| file.put(key, value));
-        let full = writer.borrow_dependent().file_size() >= FILE_BYTES;
+        let full = writer.borrow_dependent().file_size() >= self.data.staging.file_bytes;
         self.open = Some((writer, path));
         written.map_err(StoreError::engine("write a snapshot's file"))?;
         if full { self.close() } else { Ok(()) }

@@ -34,6 +34,10 @@ impl Misfits {
         self.0.insert(group, Misfit { at, pause, bytes });
     }
 
+    pub(super) fn contains(&self, group: GroupId) -> bool {
+        self.0.contains_key(&group)
+    }
+
     /// Returns whether a group's next attempt has to wait.
     pub(super) fn holds_back(&self, group: GroupId, now: Instant) -> bool {
         self.0.get(&group).is_some_and(|misfit| now < misfit.at + misfit.pause)

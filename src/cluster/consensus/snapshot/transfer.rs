@@ -16,8 +16,8 @@ use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use parking_lot::Mutex;
 use quoring_api::ids::{GroupId, NodeId};
 use raft_store::{
-    Chunk, SnapshotContents, SnapshotData, SnapshotPosition, SnapshotSink, SnapshotSource, Store, StoreError,
-    types::TypeConfig,
+    Chunk, SnapshotContents, SnapshotData, SnapshotPosition, SnapshotSink, SnapshotSource, StagedSnapshot,
+    Store, StoreError, types::TypeConfig,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
@@ -186,10 +186,35 @@ struct IncomingSnapshot {
     forks: Vec<GroupId>,
     sink: tokio::sync::Mutex<SnapshotSink>,
     touched: Mutex<Instant>,
+    meter: Meter,
+}
+
+/// Keeps one arriving state from filling the disk.
+pub(crate) struct Meter {
+    group: GroupId,
+    store: Store,
+    misfits: Arc<Mutex<Misfits>>,
     began: Instant,
     /// The space that it could use then. Its files are compressed, so more than that may arrive.
     spare_bytes: u64,
     received_bytes: AtomicU64,
+}
+
+impl Meter {
+    /// Fails unless the disk can take `step` more bytes.
+    pub(crate) async fn admit(&self, step: u64) -> Answer<()> {
+        let bytes = self.received_bytes.fetch_add(step, Ordering::Relaxed) + step;
+        if has_space(&self.store, step, bytes).await {
+            return Ok(());
+        }
+        self.misfits.lock().record(self.group, bytes.min(self.spare_bytes), self.began, Instant::now());
+        Err(NO_SPACE_FOR_SNAPSHOT.into())
+    }
+
+    /// Notes that the state did fit. It may have taken the space of the others, and now frees its old state.
+    pub(crate) fn finish(&self) {
+        *self.misfits.lock() = Misfits::default();
+    }
 }
 
 impl IncomingSnapshots {
@@ -201,6 +226,7 @@ impl IncomingSnapshots {
     /// Tells the store how much room the snapshots need that did not fit. Call it periodically.
     pub(crate) fn review(&self, runs: impl Fn(GroupId) -> bool) {
         let room = self.store.free_bytes().saturating_sub(self.store.reserve_bytes());
+        let runs = |id: GroupId| runs(id) || self.store.needs_snapshot(id.0);
         self.store.set_needed_bytes(self.misfits.lock().review(Instant::now(), room, runs));
         self.current.lock().retain(|_, incoming| incoming.touched.lock().elapsed() < INCOMING_SNAPSHOT_IDLE);
     }
@@ -209,14 +235,26 @@ impl IncomingSnapshots {
         self.misfits.lock().needed_bytes()
     }
 
+    pub(crate) fn is_misfit(&self, group: GroupId) -> bool {
+        self.misfits.lock().contains(group)
+    }
+
+    /// Starts to count the space of a state that arrives, unless the last one did not fit a moment ago.
+    pub(crate) fn meter(&self, group: GroupId) -> Answer<Meter> {
+        let began = Instant::now();
+        self.review(|_| true);
+        if self.misfits.lock().holds_back(group, began) {
+            return Err(NO_SPACE_FOR_SNAPSHOT.into());
+        }
+        let spare_bytes = room::spare_bytes(self.store.free_bytes(), self.store.reserve_bytes());
+        let (store, misfits) = (self.store.clone(), self.misfits.clone());
+        Ok(Meter { group, store, misfits, began, spare_bytes, received_bytes: AtomicU64::new(0) })
+    }
+
     /// Begins a transfer, or resumes the one that was interrupted.
     pub(crate) fn begin(&self, key: TransferKey, body: &[u8]) -> Answer<ResumePosition> {
         let begin: Begin = wire::read(body)?;
-        let now = Instant::now();
-        self.review(|_| true);
-        if self.misfits.lock().holds_back(key.0, now) {
-            return Err(NO_SPACE_FOR_SNAPSHOT.into());
-        }
+        let meter = self.meter(key.0)?;
         let mut current = self.current.lock();
         if let Some(incoming) = current.get(&key)
             && incoming.source == begin.source
@@ -235,10 +273,8 @@ impl IncomingSnapshots {
             source: begin.source,
             forks,
             sink: tokio::sync::Mutex::new(sink),
-            touched: Mutex::new(now),
-            began: now,
-            spare_bytes: room::spare_bytes(self.store.free_bytes(), self.store.reserve_bytes()),
-            received_bytes: AtomicU64::new(0),
+            touched: Mutex::new(meter.began),
+            meter,
         };
         current.insert(key, Arc::new(incoming));
         Ok(first)
@@ -251,38 +287,33 @@ impl IncomingSnapshots {
         body: Bytes,
     ) -> impl Future<Output = Answer<ResumePosition>> + use<> {
         let incoming = self.current.lock().get(&key).cloned();
-        let (store, current, misfits) = (self.store.clone(), self.current.clone(), self.misfits.clone());
+        let current = self.current.clone();
         async move {
             let incoming = incoming.ok_or("no transfer of this snapshot is in progress")?;
-            let step = body.len() as u64;
-            let bytes = incoming.received_bytes.fetch_add(step, Ordering::Relaxed) + step;
-            if has_space(&store, step, bytes).await {
-                return incoming.take(body).await;
+            if let Err(why) = incoming.meter.admit(body.len() as u64).await {
+                // This deletes its files.
+                current.lock().retain(|_, other| !Arc::ptr_eq(other, &incoming));
+                return Err(why);
             }
-            // This deletes its files.
-            current.lock().retain(|_, other| !Arc::ptr_eq(other, &incoming));
-            misfits.lock().record(key.0, bytes.min(incoming.spare_bytes), incoming.began, Instant::now());
-            Err(NO_SPACE_FOR_SNAPSHOT.into())
+            incoming.take(body).await
         }
     }
 
-    /// Ends the transfer that is under way at the time of this call, and installs the snapshot.
+    /// Ends the transfer that is under way at the time of this call. Returns the sender's vote, and a
+    /// snapshot that may be installed.
     pub(crate) fn end(
         &self,
         key: TransferKey,
-        raft: Raft,
         body: Bytes,
-    ) -> impl Future<Output = Answer<SnapshotResponse>> + use<> {
-        let incoming = self.current.lock().remove(&key);
-        // This snapshot did fit. It may have taken the space of the others, and now frees its old state.
-        *self.misfits.lock() = Misfits::default();
+    ) -> impl Future<Output = Answer<(Vote, StagedSnapshot)>> + use<> {
+        let incoming = self.current.lock().remove(&key).inspect(|incoming| incoming.meter.finish());
         let guard = self.guard.get().zip(incoming.as_ref());
         let allowed = guard.map(|(guard, incoming)| guard(key.0, key.1, incoming.forks.clone()));
         async move {
             if let Some(allowed) = allowed {
                 allowed.await?;
             }
-            install(raft, incoming, body).await
+            stage(incoming, body).await
         }
     }
 }
@@ -313,19 +344,17 @@ impl IncomingSnapshot {
     }
 }
 
-async fn install(
-    raft: Raft,
-    incoming: Option<Arc<IncomingSnapshot>>,
-    body: Bytes,
-) -> Answer<SnapshotResponse> {
+async fn stage(incoming: Option<Arc<IncomingSnapshot>>, body: Bytes) -> Answer<(Vote, StagedSnapshot)> {
     let (vote, source): (Vote, u64) = wire::read(&body)?;
     let incoming =
         incoming.filter(|incoming| incoming.source == source).ok_or("the snapshot is incomplete")?;
     let incoming = Arc::into_inner(incoming).ok_or("a chunk of the snapshot is still being written")?;
-    let sink = incoming.sink.into_inner();
-    let meta = sink.meta().clone();
-    let staged = sink.finish().await.map_err(|error| error.to_string())?;
-    let snapshot = Snapshot { meta, snapshot: SnapshotData::Staged(staged) };
+    Ok((vote, incoming.sink.into_inner().finish().await.map_err(|error| error.to_string())?))
+}
+
+/// Installs a snapshot in a replica that runs.
+pub(crate) async fn install(raft: &Raft, (vote, staged): (Vote, StagedSnapshot)) -> Answer<SnapshotResponse> {
+    let snapshot = Snapshot { meta: staged.meta().clone(), snapshot: SnapshotData::Staged(staged) };
     raft.install_full_snapshot(vote, snapshot).await.map_err(|error| error.to_string())
 }
 

@@ -2,8 +2,8 @@
 //!
 //! **A cluster takes no other's backup for its own.** It finds its ledger through its recorded jobs, and adds
 //! only the backups of those jobs. For example, the disks are copied after the backup 7.02, and both clusters
-//! then write a 7.03. The two names differ in their times. Each cluster has a job for only one of them, so the
-//! other is foreign. Without a ledger, only backups that are older than all recorded jobs are adopted.
+//! then write a 7.03. The two names differ in their times. Each cluster has a job for only one of them, so
+//! the other is foreign. Without a ledger, only backups that are older than all recorded jobs are adopted.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -68,10 +68,11 @@ impl Survey {
         Ok(stock)
     }
 
-    /// Returns the jobs that have written to this destination, the newest first.
-    fn recorded(&self) -> impl Iterator<Item = (Name, &Job)> {
+    /// Returns the jobs that have written to this destination, or whose backups were moved here, the newest
+    /// first.
+    fn recorded(&self, present: &BTreeSet<Name>) -> impl Iterator<Item = (Name, &Job)> {
         let named = self.jobs.iter().filter_map(|job| Some((Name::parse(&job.to)?, job)));
-        named.filter(|(name, job)| name.within(&self.policy.to) == job.to)
+        named.filter(|(name, job)| name.within(&self.policy.to) == job.to || present.contains(name))
     }
 
     /// Returns the newest ledger of this cluster, together with the good backups since.
@@ -82,7 +83,7 @@ impl Survey {
         key: Option<&Key>,
     ) -> Result<Ledger, Error> {
         let (mut found, mut later) = (None, Vec::new());
-        for (name, job) in self.recorded().filter(|(_, job)| job.state == JobState::Done) {
+        for (name, job) in self.recorded(present).filter(|(_, job)| job.state == JobState::Done) {
             if present.contains(&name)
                 && let Some(label) = destination.label(name).await?
             {
@@ -116,11 +117,16 @@ impl Survey {
         // The newest may be unfinished.
         for name in present.iter().rev().filter(|name| name.begun.0 < since_ms).take(2) {
             if let Some(label) = destination.label(*name).await? {
-                return Ok(Ledger { since_ms, confirmed: self.confirmed.clone(), ..label.ledger });
+                // No job shows that this cluster wrote it, and a copy may have gone on here meanwhile. Only a
+                // recovery explains that.
+                let is_own =
+                    self.is_recovered && label.ledger.backups.values().all(|entry| !entry.is_foreign);
+                let ledger = if is_own { Ledger { since_ms, ..label.ledger } } else { Ledger::default() };
+                return Ok(Ledger { confirmed: self.confirmed.clone(), ..ledger });
             }
         }
         let mut ledger = Ledger { since_ms, ..Ledger::default() };
-        let last = self.recorded().find(|(_, job)| job.state == JobState::Done);
+        let last = self.recorded(present).find(|(_, job)| job.state == JobState::Done);
         if let Some((name, Job { key_file: Some(file), .. })) =
             last.filter(|(_, job)| job.key_file == self.policy.key_file)
             && Backup::peek(&destination.place_of(name), key).await == Err(Error::WrongKey)
@@ -147,7 +153,7 @@ impl Survey {
             entry.is_lost |= is_missing;
             !(is_missing && (entry.is_expired || entry.is_foreign))
         });
-        let recorded: BTreeSet<_> = self.recorded().map(|(name, _)| name).collect();
+        let recorded: BTreeSet<_> = self.recorded(present).map(|(name, _)| name).collect();
         for &name in present.iter() {
             let condition = conditions.remove(&name);
             match backups.get_mut(&name) {
@@ -164,10 +170,10 @@ impl Survey {
                 None if recorded.contains(&name) || name.begun.0 < *since_ms => {
                     match condition.transpose()? {
                         Some(Condition::Whole { is_verified: false, .. }) => {
-                            drop(unfinished.insert(name, Stage::Complete))
+                            unfinished.insert(name, Stage::Complete);
                         }
                         Some(Condition::Empty | Condition::Unfinished | Condition::Damaged) => {
-                            drop(unfinished.insert(name, Stage::Partial))
+                            unfinished.insert(name, Stage::Partial);
                         }
                         Some(Condition::Whole { .. }) | None => drop(backups.insert(name, Entry::default())),
                     }

@@ -37,6 +37,19 @@ pub(super) fn risks(before: &Model, after: &Model) -> Vec<String> {
     let replication = old_map.settings.replication as usize;
 
     let lost = shards(&|_, new| !after.has_majority(&after.report(new.group).voters));
+    let is_out_of_room =
+        |node: &NodeId| before.observed.workers.get(node).is_some_and(|it| it.room_bytes == Some(0));
+    let stalled = shards(&|old, _| {
+        let report = before.report(old.group);
+        // A shard that waits for a full disk may have no leader to report its voters.
+        let voters = if report.voters.is_empty() { &old.replicas } else { &report.voters };
+        let with_room = voters.iter().filter(|node| before.is_alive(**node) && !is_out_of_room(node));
+        // The successor of a dead replica cannot vote before the old majority has admitted it.
+        let has_lost_one = voters.iter().chain(&old.outgoing).any(|node| !before.is_alive(*node));
+        let fresh = usize::from(has_lost_one && voters.iter().all(|node| before.is_alive(*node)));
+        voters.iter().any(is_out_of_room)
+            && !is_majority(with_room.count().saturating_sub(fresh), voters.len())
+    });
     let dead = workers(&|node| holders.contains(&node) && !after.is_alive(node));
     let thinned = shards(&|old, new| new.replicas.len() < old.replicas.len().min(replication));
     let cut = shards(&|old, _| old.replicas.iter().any(is_cut));
@@ -48,6 +61,9 @@ pub(super) fn risks(before: &Model, after: &Model) -> Vec<String> {
     let is_merging = before.state.merge().is_some() && map.epoch != old_map.epoch;
     let all = [
         lost.map(|it| format!("{it} cannot change without a live majority; start the workers that are down")),
+        stalled.map(|it| {
+            format!("{it} would need a full disk for a majority, so the change may stall; free space first")
+        }),
         dead.map(|it| format!("shards that change rely on {it}, which cannot be reached")),
         thinned.map(|it| format!("{it} would be left with fewer than {replication} copies")),
         cut.map(|it| format!("{it} would lose a live copy before a new one exists; drain first")),
