@@ -26,6 +26,7 @@ mod etcd;
 #[path = "../../fuzz/http.rs"]
 pub(crate) mod fuzz;
 mod input;
+mod keyspace_choice;
 mod keyspace_tokens;
 mod known_sizes;
 pub(crate) mod limits;

@@ -103,6 +103,7 @@ impl Create {
             CertDirectory::open(&dir).issue(name, Holder::Client, valid).map_err(failed)?;
         }
         let Some(keyspace) = dry_run.run(client.put_keyspace(name, settings)).await? else { return Ok(()) };
+        keyspace.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         if keyspace.keys > 0 {
             tracing::warn!(
                 "the keyspace {name} exists already, with {}",

@@ -18,7 +18,7 @@ use self::{create::Create, token::Namesake};
 use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line},
-    operations::review::{DryRun, Review, unchanged},
+    operations::review::{DryRun, Review, accepted, unchanged},
     show::or_dash,
     table,
 };
@@ -35,6 +35,7 @@ const WRITE_RATE_INTERVAL: Duration = Duration::from_secs(1);
 #[command(arg_required_else_help = false)]
 #[command(after_help = "Examples:\n  \
     quoring keyspace create blue --quota 8GiB\n  \
+    quoring keyspace assign blue 'etcd-node-*' apiserver-1\n  \
     quoring keyspace list\n  \
     quoring keyspace update blue --quota 16GiB\n  \
     quoring keyspace remove blue")]
@@ -57,6 +58,26 @@ enum KeyspaceCommand {
         settings: KeyspaceSettings,
         #[command(flatten)]
         create: Create,
+    },
+    /// Send client certificates with other names to a keyspace
+    ///
+    /// All certificates of one application must reach the same keyspace. The command adds to the setting
+    /// keyspace_certificates. It moves no keys, so it asks first if a certificate would leave keys behind.
+    Assign {
+        /// The keyspace's name
+        name: String,
+        /// The certificates' common names; a name may end with *, and '*' alone means all
+        #[arg(required = true, value_name = "COMMON_NAME")]
+        certificates: Vec<String>,
+        #[command(flatten)]
+        review: Review,
+    },
+    /// Confirm that a keyspace which arose from a certificate's name is meant to be separate
+    Confirm {
+        /// The keyspace's name
+        name: String,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
     /// Show each keyspace's size, revision, load and shard
     ///
@@ -106,6 +127,12 @@ impl Keyspace {
         match &self.command {
             KeyspaceCommand::Create { settings, create } => {
                 block_on(create.run(connection, &settings.name, &settings.body(), &settings.dry_run))
+            }
+            KeyspaceCommand::Assign { name, certificates, review } => {
+                assign(connection, name, certificates, review)
+            }
+            KeyspaceCommand::Confirm { name, dry_run } => {
+                block_on(confirm(&connection.client()?, name, dry_run))
             }
             KeyspaceCommand::List { json } => block_on(list(&connection.client()?, *json)),
             KeyspaceCommand::Update(KeyspaceSettings { quota: None, min_revision: None, .. }) => {
@@ -159,6 +186,40 @@ async fn update(client: &Client, settings: &KeyspaceSettings) -> Result<(), Fail
     client.keyspace(&settings.name).await?;
     let changed = settings.dry_run.run(client.put_keyspace(&settings.name, &settings.body())).await?;
     changed.map_or(Ok(()), |keyspace| print_line(&json!(keyspace).to_string()))
+}
+
+fn assign(
+    connection: &Connection,
+    name: &str,
+    certificates: &[String],
+    review: &Review,
+) -> Result<(), Failure> {
+    let body = json!({ "certificates": certificates });
+    let plan = block_on(async {
+        let client = connection.client()?;
+        // The request would create a keyspace for a misspelt name.
+        client.keyspace(name).await?;
+        accepted(client.put_keyspace(name, &body).dry_run().await?)
+    })?;
+    report(match plan.preview.risks.is_empty() {
+        true => block_on(async { review.dry_run.run(connection.client()?.put_keyspace(name, &body)).await })?,
+        false => review.run_operation(connection, |client| client.put_keyspace(name, &body))?,
+    })
+}
+
+async fn confirm(client: &Client, name: &str, dry_run: &DryRun) -> Result<(), Failure> {
+    let operation = || client.put_keyspace(name, &json!({}));
+    // A keyspace that has only been read does not exist yet, so only the plan tells it from a misspelt name.
+    if operation().dry_run().await?.orders.iter().any(|action| action.starts_with("create ")) {
+        return Err(Failure::NotFound(format!("there is no keyspace {name}")));
+    }
+    report(dry_run.run(operation()).await?)
+}
+
+fn report(changed: Option<keyspaces::Keyspace>) -> Result<(), Failure> {
+    let Some(keyspace) = changed else { return Ok(()) };
+    keyspace.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    print_line("OK")
 }
 
 fn remove(connection: &Connection, name: &str, review: &Review) -> Result<(), Failure> {

@@ -55,6 +55,7 @@ pub(super) fn judge(
     }
     let rank = |finding: &Finding| kinds::ALL.iter().position(|kind| kind.is(finding)).unwrap_or(usize::MAX);
     findings.sort_by_cached_key(|finding| (Reverse(finding.severity), rank(finding), finding.kind.clone()));
+    findings.dedup();
     let alike = findings.chunk_by(|one, other| (&one.kind, one.severity) == (&other.kind, other.severity));
     diagnosis.findings = alike.flat_map(condense).collect();
     causes::number(&mut diagnosis.findings);

@@ -71,6 +71,8 @@ kinds! {
     CERTIFICATE_EXPIRING = "certificate-expiring" Warning 0;
     CONNECTIONS_REFUSED = "connections-refused" Warning 0;
     LOG_LINES_DROPPED = "log-lines-dropped" Warning 0;
+    KEYSPACE_UNCONFIRMED = "keyspace-unconfirmed" Warning 0;
+    CLIENT_CERTIFICATE_EXPIRING = "client-certificate-expiring" Warning 0;
     KEYSPACE_NEARLY_FULL = "keyspace-nearly-full" Warning 0;
     KEYSPACE_RESTORE_UNFINISHED = "keyspace-restore-unfinished" Warning 10;
     DISK_LOW = "disk-low" Warning 10;

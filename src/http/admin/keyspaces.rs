@@ -1,5 +1,5 @@
 //! `/cluster/keyspaces`: lists, configures and removes the keyspaces of etcd's API. Only their shards know
-//! them, so these requests need no coordinator.
+//! them, so only a change to the certificates of a keyspace needs the coordinators.
 
 use std::time::Duration;
 
@@ -7,12 +7,13 @@ use futures_util::{StreamExt as _, stream};
 use quoring_api::{
     bodies::{
         keyspaces::{self as body, KeyspaceSettings, Keyspaces},
-        plans::Preview,
+        plans::{Preview, Verdict},
         tokens::DataRight,
     },
     format::ClusterVersion,
 };
 use quoring_core::{
+    config::keyspaces::KeyspaceChoice,
     shard::etcd::{self, Answer, Change, Limit, Phase, Refusal, Revision, Status},
     version_epoch,
 };
@@ -31,10 +32,13 @@ use crate::{
     http::{
         error::{Kind, Problem},
         input::json::{self, Object},
+        keyspace_choice,
+        keyspace_tokens::only_keyspace,
         routing::{
-            access::check,
+            access::{authorize, check},
             request::Call,
             response::{self, Response},
+            route::Needs,
         },
     },
 };
@@ -47,6 +51,10 @@ const KEYSPACE_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `GET /cluster/keyspaces`.
 pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
+    response::json(&all(&call).await?)
+}
+
+async fn all(call: &Call) -> Result<Keyspaces, Problem> {
     call.require_version(ClusterVersion::OPTIONS)?;
     let (router, deadline) = (&call.gateway.inspection()?.router, call.deadline);
     let shards: Vec<_> =
@@ -59,12 +67,12 @@ pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
     while let Some((shard, answer)) = answers.next().await {
         list.unavailable_shards.extend(answer.is_err().then_some(shard));
         for status in answer.into_iter().flatten().filter(exists) {
-            list.keyspaces.push(show(&call, status)?);
+            list.keyspaces.push(show(call, status)?);
         }
     }
     list.keyspaces.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     list.unavailable_shards.sort_unstable();
-    response::json(&list)
+    Ok(list)
 }
 
 /// `GET /cluster/keyspaces/{name}`.
@@ -79,7 +87,13 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
     let [name] = call.take_names()?;
     let settings: KeyspaceSettings = match call.body.is_empty() {
         true => KeyspaceSettings::default(),
-        false => json::parse::<Object<_>>(&call.body, "an object with a 'quota' or a 'min_revision'")?.0,
+        false => {
+            json::parse::<Object<_>>(
+                &call.body,
+                "an object with a 'quota', a 'min_revision' or 'certificates'",
+            )?
+            .0
+        }
     };
     let quota_bytes = settings.quota.map(size).transpose()?;
     // To etcd, zero means the default.
@@ -87,13 +101,118 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
         return Err(Problem::invalid("a quota of 0 would refuse all puts; give a size, such as 2GiB"));
     }
     let min_revision = settings.min_revision.unwrap_or(0).try_into().unwrap_or(Revision::MAX);
-    if call.is_dry_run {
-        let status = open(&call, &name)?.status(call.deadline).await.map_err(problem)?;
-        let action = format!("{} the keyspace {name}", if exists(&status) { "change" } else { "create" });
-        return plans::respond(None, vec![action], preview(&call, &status, quota_bytes, min_revision)?);
+    let status = open(&call, &name)?.status(call.deadline).await.map_err(problem)?;
+    let certificates = settings.certificates.unwrap_or_default();
+    if !certificates.is_empty() {
+        call.require_version(ClusterVersion::BIRTHS)?;
+        authorize(&call.caller, Needs::Root, &[])?;
     }
-    let status = change(&call, &name, Change::Configure { quota_bytes, min_revision }).await?;
-    response::json(&show(&call, status)?)
+    // A new quota alone says nothing about the certificates, and works without the coordinators.
+    let confirms = !exists(&status) || !certificates.is_empty() || quota_bytes.is_none() && min_revision == 0;
+    let map = call.backend().require_map()?;
+    let choose = |choice: &mut KeyspaceChoice| {
+        if confirms {
+            choice.unconfirmed.remove(&name);
+        }
+        if !exists(&status) {
+            choice.keep_apart(&name, map.auth.enabled);
+        }
+        certificates.iter().for_each(|certificate| choice.assign(certificate, &name));
+    };
+    let next = keyspace_choice::changed(map.all_settings(), choose)?;
+    let warnings = certificate_risks(&call, &status, &certificates, &next.keyspaces).await?;
+    if call.is_dry_run {
+        let is_unconfirmed = map.all_settings().keyspaces.unconfirmed.contains(&name);
+        let verb = if exists(&status) {
+            "change"
+        } else if is_unconfirmed {
+            "confirm"
+        } else {
+            "create"
+        };
+        let mut actions = vec![format!("{verb} the keyspace {name}")];
+        actions.extend(certificates.iter().map(|it| format!("send the certificates named {it} to it")));
+        let mut preview = preview(&call, &status, quota_bytes, min_revision)?;
+        if preview.verdict != Verdict::Refused {
+            warnings.into_iter().for_each(|risk| preview.add_risk(risk));
+        }
+        return plans::respond(None, actions, preview);
+    }
+    // The rules come first, because a repeated request would no longer find the keyspace new.
+    if !certificates.is_empty() || next != *map.all_settings() {
+        keyspace_choice::commit(call.backend(), call.deadline, choose).await?;
+    }
+    let mut shown =
+        show(&call, change(&call, &name, Change::Configure { quota_bytes, min_revision }).await?)?;
+    warnings.iter().for_each(|warning| tracing::warn!(keyspace = name, "{warning}"));
+    shown.warnings = warnings;
+    response::json(&shown)
+}
+
+/// Returns sentences about the certificates that a `PUT` gives other keys than they had.
+async fn certificate_risks(
+    call: &Call,
+    Status { name, phase, .. }: &Status,
+    certificates: &[String],
+    next: &KeyspaceChoice,
+) -> Result<Vec<String>, Problem> {
+    let (map, mut risks) = (call.backend().require_map()?, Vec::new());
+    if *phase == Phase::Removed {
+        risks.push(format!(
+            "an earlier keyspace {name} was removed, and its old certificates open this one, too; give a new tenant \
+             a new name"
+        ));
+    }
+    if certificates.is_empty() {
+        return Ok(risks);
+    }
+    let present = &map.all_settings().keyspaces;
+    if map.auth.enabled {
+        let has_token = map.auth.tokens.get(name).is_some_and(|it| only_keyspace(&it.rights) == Some(name));
+        let refusal = match certificates
+            .iter()
+            .find(|it| *it == "*" || map.auth.tokens.contains_key(*it) && *it != name)
+        {
+            Some(all) if all == "*" => {
+                "'*' alone would let in the certificates of revoked tokens; give the start of the names"
+                    .into()
+            }
+            Some(other) => {
+                format!("the certificate {other} stands for the token of its name; revoke that first")
+            }
+            None if has_token => String::new(),
+            None => format!(
+                "the keyspace has no token that the certificates could use; run `quoring keyspace create {name}`"
+            ),
+        };
+        if !refusal.is_empty() {
+            return Err(Problem::new(Kind::Refused, refusal));
+        }
+    } else {
+        let stays =
+            |choice: &KeyspaceChoice, name: &str| choice.assigned(name, false).is_none_or(|it| it == name);
+        let all = all(call).await?;
+        let left = all
+            .keyspaces
+            .iter()
+            .filter(|it| it.keys > 0 && stays(present, &it.name) && !stays(next, &it.name));
+        let left = words::list(left.map(|it| &it.name));
+        if !left.is_empty() {
+            risks.push(format!(
+                "the certificates named {left} leave keyspaces that have keys, and the keys do not move"
+            ));
+        }
+        if !all.unavailable_shards.is_empty() {
+            risks.push(
+                "some shards do not answer, so the certificates may leave keyspaces that have keys".into(),
+            );
+        }
+    }
+    for certificate in certificates {
+        let old = present.assigned(certificate, map.auth.enabled).filter(|old| old != name);
+        risks.extend(old.map(|old| format!("the certificates named {certificate} leave the keyspace {old}")));
+    }
+    Ok(risks)
 }
 
 fn preview(
@@ -138,7 +257,21 @@ pub(crate) async fn remove(mut call: Call) -> Result<Response, Problem> {
         let action = format!("remove the keyspace {name} with {}", words::counted(status.keys, "key"));
         return plans::respond(None, vec![action], preview);
     }
+    // Once its token is revoked, the tenant's certificate follows the rules.
+    let map = call.backend().require_map()?;
+    if map.auth.enabled
+        && map.auth.tokens.contains_key(&name)
+        && map.all_settings().keyspaces.assigned(&name, true).is_some_and(|it| it != name)
+    {
+        keyspace_choice::commit(call.backend(), call.deadline, |choice| choice.keep_apart(&name, true))
+            .await?;
+    }
     change(&call, &name, Change::Remove).await?;
+    if map.all_settings().keyspaces.unconfirmed.contains(&name) {
+        let forget = |choice: &mut KeyspaceChoice| choice.unconfirmed.retain(|other| *other != name);
+        // The keyspace is gone in any case, and only its finding would stay.
+        let _ = keyspace_choice::commit(call.backend(), call.deadline, forget).await;
+    }
     Ok(response::text("OK"))
 }
 

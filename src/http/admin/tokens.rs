@@ -66,6 +66,9 @@ pub(super) fn warnings_after_enabling(call: &Call, unreached: &[String]) -> Vec<
             "earlier tokens are valid too ({others}); to check them, run `quoring auth token list`"
         ));
     }
+    if call.backend().map().is_some_and(|map| map.all_settings().keyspaces.assigned("", false).is_some()) {
+        warnings.push("the rule for '*' in keyspace_certificates no longer applies; assign the certificates by their names".into());
+    }
     warnings
 }
 

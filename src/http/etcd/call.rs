@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use quoring_api::ids::NodeId;
 use quoring_core::{
     auth::{Caller, DataRight, Rights},
+    ring::map::IndexedMap,
     shard::etcd::{self, Revision},
 };
 use quoring_etcd::ResponseHeader;
@@ -27,6 +28,8 @@ pub(super) struct Call<'c> {
     pub(super) method: Method,
     pub(super) caller: Caller,
     pub(super) share: Arc<Share>,
+    /// Whether a change of `keyspace_certificates` may send the client to another keyspace.
+    pub(super) follows_rules: bool,
     pub(super) node: NodeId,
     /// The time for the work of a unary call, or for one step of a stream.
     pub(super) timeout: Duration,
@@ -47,6 +50,12 @@ impl Call<'_> {
             Some(_) => Status::from(problem),
             None => Status::UNAVAILABLE.because("the cluster has begun to require tokens"),
         })?;
+        if self.follows_rules
+            && let Some(map) = self.gateway.backend.map()
+            && assigned(&map, self.client).or(self.client.subject.as_deref()) != Some(self.share.name())
+        {
+            return Err(Status::UNAVAILABLE.because("the certificate now belongs to another keyspace"));
+        }
         access::check(
             &caller,
             |rights| rights.allows_table(right, table),
@@ -54,6 +63,16 @@ impl Call<'_> {
         )?;
         Ok(self.gateway.accounts.of(&caller, &self.gateway.backend))
     }
+}
+
+/// Returns the keyspace that a rule gives to a client's certificate. Where tokens are required, a certificate
+/// without a token of its own then stands for the keyspace's token, if that is for this keyspace alone.
+pub(super) fn assigned<'m>(map: &'m IndexedMap, client: &ClientConnection) -> Option<&'m str> {
+    let (name, auth) = (client.subject.as_deref()?, &map.auth);
+    let keyspace = map.all_settings().keyspaces.assigned(name, auth.enabled)?;
+    let has_token =
+        || auth.tokens.get(keyspace).is_some_and(|it| only_keyspace(&it.rights) == Some(keyspace));
+    (!auth.enabled || !auth.tokens.contains_key(name) && has_token()).then_some(keyspace)
 }
 
 /// Returns the keyspace of a caller with the permissions of its token, and the common name of its

@@ -12,6 +12,7 @@ pub(crate) mod fuzz;
 mod inbox;
 mod message;
 mod method;
+mod newcomers;
 mod outbox;
 mod requests;
 mod service;

@@ -15,9 +15,10 @@ use quoring_api::format::ClusterVersion;
 use tokio::time::{Instant, timeout};
 
 use super::{
-    call::{Call, keyspace_of},
+    call::{Call, assigned, keyspace_of},
     inbox::Inbox,
     method::{METHODS, Method},
+    newcomers,
     outbox::{self, Outbox},
     requests,
     share::{Counters, Shares},
@@ -125,9 +126,15 @@ impl Service {
             return Err(Status::UNAVAILABLE
                 .because("this node has too many connections or requests; use another one"));
         }
-        let caller = access::authenticate(gateway, client, &headers, Needs::Token).await?;
+        let has_secret = headers.contains_key(AUTHORIZATION);
+        let map = client.subject.as_ref().and_then(|_| gateway.backend.map());
+        let map = map.filter(|map| !(map.auth.enabled && has_secret));
+        let assigned = map.as_deref().and_then(|map| assigned(map, client));
+        let renamed = assigned.map(|name| ClientConnection { subject: Some(name.into()), ..client.clone() });
+        let holder = renamed.as_ref().unwrap_or(client);
+        let caller = access::authenticate(gateway, holder, &headers, Needs::Token).await?;
         audit.set_caller(&caller);
-        let name = keyspace_of(caller.token().map(|token| &token.rights), client.subject.as_deref())?;
+        let name = keyspace_of(caller.token().map(|token| &token.rights), holder.subject.as_deref())?;
         gateway.backend.require_version(ClusterVersion::OPTIONS)?;
         let router = &gateway.inspection()?.router;
         let share = self.shares.of(gateway, router, name)?;
@@ -145,7 +152,25 @@ impl Service {
         }
         let needs_leader =
             method.is_stream() && headers.get("hasleader").is_some_and(|value| value == "true");
-        Ok(Call { gateway, client, audit, method, caller, share, node: router.me(), timeout, needs_leader })
+        if let Some(map) = map.as_ref().filter(|_| assigned.is_none() && caller.token().is_none()) {
+            newcomers::admit(&self.gateway, map.all_settings(), &share, method, timeout).await?;
+        }
+        if let Some((name, ends_at)) = client.subject.as_ref().zip(client.certificate_ends_at) {
+            gateway.node.authenticator().expiring.note_use(name, ends_at);
+        }
+        let follows_rules = client.subject.is_some() && (assigned.is_some() || caller.token().is_none());
+        Ok(Call {
+            gateway,
+            client,
+            audit,
+            method,
+            caller,
+            share,
+            follows_rules,
+            node: router.me(),
+            timeout,
+            needs_leader,
+        })
     }
 
     fn count(

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
 };
 
@@ -87,6 +87,7 @@ impl Shares {
             let label = if self.made.fetch_add(1, Relaxed) < MAX_NODE_KEYSPACES { name } else { "" };
             Arc::new(Share {
                 keyspace: Keyspace::new(router, name),
+                origin: Origin::default(),
                 table: [TABLE_PREFIX, name].concat(),
                 cluster_id: xxhash_rust::xxh3::xxh3_64(format!("{cluster}/{name}").as_bytes()) | 1,
                 calls: Allowance::new(MAX_KEYSPACE_CALLS, "calls"),
@@ -114,6 +115,7 @@ impl Shares {
 /// turn, and the other two hold their turns while they wait for memory.
 pub(super) struct Share {
     pub(super) keyspace: Keyspace,
+    pub(super) origin: Origin,
     pub(super) table: String,
     pub(super) cluster_id: u64,
     pub(super) calls: Allowance,
@@ -150,6 +152,14 @@ impl Share {
         let turn = Box::pin(timeout_at(deadline, turn)).await;
         turn.map_err(|_| Status::BUSY.because("the keyspace has too many writes of ranges at this node"))
     }
+}
+
+/// What a node has found out about the origin of a keyspace.
+#[derive(Default)]
+pub(super) struct Origin {
+    pub(super) exists: AtomicBool,
+    pub(super) is_reported: AtomicBool,
+    pub(super) is_being_checked: AtomicBool,
 }
 
 /// The turn of a wide write.

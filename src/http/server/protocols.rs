@@ -26,7 +26,7 @@ use crate::{
         context::{PeerSocket, PeerStream},
         limits::{MAX_CONNECTION_BUFFER_BYTES, MAX_HEAD_BYTES},
     },
-    runtime::tls::{Accepted, TlsStream, Trust, common_name, first_byte, is_http2},
+    runtime::tls::{Accepted, TlsStream, Trust, certificate_end, common_name, first_byte, is_http2},
 };
 
 type Serving = BoxFuture<'static, ()>;
@@ -56,6 +56,7 @@ async fn negotiate(server: Server, socket: TcpStream, addr: SocketAddr, room: us
         keep_alive,
         security: Security::None,
         subject: None,
+        certificate_ends_at: None,
         signals: Arc::default(),
     };
     let Some(tls) = &server.tls else { return serve_plain(server, socket, client).await };
@@ -111,7 +112,11 @@ fn serve_tls(
     let (addr, revoked) = (client.addr, trust.revoked(&stream));
     // A certificate without a name must not get the keyspace of the clients without a certificate.
     let subject = stream.get_ref().1.peer_certificates().map(|_| common_name(&stream).unwrap_or_default());
-    let client = ClientConnection { security: Security::Tls, subject, ..client };
+    let certificate_ends_at = certificate_end(&stream);
+    if let Some((name, ends_at)) = subject.as_ref().zip(certificate_ends_at) {
+        server.gateway.node.authenticator().expiring.note_connection(name, ends_at);
+    }
+    let client = ClientConnection { security: Security::Tls, subject, certificate_ends_at, ..client };
     let (name, tenants) = (client.subject.clone(), server.tenants.clone());
     let is_tenant = name.as_ref().and_then(|name| tenants::is_tenant(&server.gateway, name));
     let serving = if is_http2(&stream) {

@@ -39,6 +39,8 @@ pub(crate) struct ClientConnection {
     /// The common name in the client's certificate, which TLS has verified. It is empty unless the
     /// certificate has exactly one.
     pub(crate) subject: Option<Arc<str>>,
+    /// When that certificate expires, in seconds since 1970.
+    pub(crate) certificate_ends_at: Option<i64>,
     /// The signals to the stream under the connection.
     pub(crate) signals: Arc<Signals>,
 }

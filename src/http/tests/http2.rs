@@ -59,6 +59,7 @@ impl Client {
             keep_alive: "timeout=75".parse().unwrap(),
             security: Security::Tls,
             subject: None,
+            certificate_ends_at: None,
             signals: Arc::default(),
         };
         let served = tokio::spawn(http2::serve(shared, Box::new(far), connection));

@@ -6,7 +6,7 @@ use quoring_api::{
 };
 use quoring_core::shard::etcd::{self, Phase, Status};
 
-use super::faults::own;
+use super::{faults::own, tenants};
 use crate::{
     cluster::{
         diagnosis::{
@@ -53,6 +53,7 @@ pub(in crate::node) fn measure(node: &Node) -> Vec<(GroupId, Status)> {
     gauge(metrics::KEYSPACE_LEASES, |it| it.leases.into());
     gauge(metrics::KEYSPACE_RESTORING, |it| (it.phase == Phase::Restoring).into());
     *metrics::KEYSPACE_GAUGES.lock() = text;
+    tenants::update_gauges(node, &led);
     led
 }
 
@@ -73,6 +74,7 @@ pub(super) fn findings(node: &Node, led: &[(GroupId, Status)]) -> Vec<Finding> {
     [KEYSPACE_FULL, KEYSPACE_NEARLY_FULL, KEYSPACE_RESTORE_UNFINISHED]
         .into_iter()
         .filter_map(finding)
+        .chain(tenants::findings(node, led))
         .collect()
 }
 

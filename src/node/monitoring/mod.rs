@@ -13,3 +13,4 @@ pub(super) mod sampler;
 mod samples;
 pub(super) mod state;
 mod symptoms;
+mod tenants;

@@ -6,6 +6,7 @@
 //!
 //! Not here: HTTP, and how the node learns that its map is current (`node/auth.rs`).
 
+mod expiring;
 mod failures;
 #[cfg(test)]
 mod tests;
@@ -27,7 +28,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use tokio::{sync::OwnedMutexGuard, time::timeout};
 use zeroize::Zeroizing;
 
-use self::failures::Failures;
+use self::{expiring::ExpiringCertificates, failures::Failures};
 use crate::runtime::{clock::Clock, tasks::spawn_blocking};
 
 /// The TTL of the tokens until a map gives the setting `token_cache_ttl`, in milliseconds.
@@ -92,6 +93,7 @@ pub struct Authenticator {
     /// The last use of each token, and whether the coordinators know of it.
     uses: RwLock<BTreeMap<TokenId, (Timestamp, bool)>>,
     failures: Mutex<Failures>,
+    pub(crate) expiring: ExpiringCertificates,
 }
 
 /// Returns random bytes from the operating system.
@@ -115,6 +117,7 @@ impl Authenticator {
             hashing: Arc::default(),
             uses: RwLock::default(),
             failures: Mutex::default(),
+            expiring: ExpiringCertificates::default(),
         }
     }
 

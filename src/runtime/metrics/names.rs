@@ -110,6 +110,10 @@ table! {
         "1 if the last backup failed, or old backups cannot be removed.";
     Gauge BACKUP_OVERDUE = "quoring_backup_overdue"
         "1 if the scheduled backup is overdue, or its schedule is paused.";
+    Gauge UNCONFIRMED_KEYSPACES = "quoring_unconfirmed_keyspaces"
+        "Keyspaces that arose from a certificate's name beside one that is led here, and are not confirmed.";
+    Gauge CLIENT_CERTIFICATES_EXPIRING = "quoring_client_certificates_expiring"
+        "Certificates of etcd clients that were used here within an hour, and expire within 14 days.";
     Gauge BACKUPS_LOST = "quoring_backups_lost"
         "Backups within the schedule's keep that cannot be restored, until the operator confirms the gap.";
     Gauge BACKUP_KEY_CHANGED = "quoring_backup_key_changed"

@@ -57,6 +57,7 @@ pub(crate) use self::{
     in_use::AuthoritiesInUse,
     probe::asks_for_certificate,
     secret::SecretDigests,
+    stream::certificate_end,
 };
 use crate::runtime::throttle::Throttle;
 

@@ -33,6 +33,11 @@ pub fn common_name(stream: &TlsStream) -> Option<Arc<str>> {
     names.next().filter(|_| names.next().is_none())?.as_str().ok().map(Arc::from)
 }
 
+/// Returns when the other side's certificate expires, in seconds since 1970.
+pub(crate) fn certificate_end(stream: &TlsStream) -> Option<i64> {
+    Some(super::expiry::end_of(stream.get_ref().1.peer_certificates()?.first()?)?.at)
+}
+
 /// Returns whether a client has chosen HTTP/2.
 pub fn is_http2(stream: &TlsStream) -> bool {
     stream.get_ref().1.alpn_protocol() == Some(HTTP2)

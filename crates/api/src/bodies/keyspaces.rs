@@ -38,6 +38,9 @@ pub struct Keyspace {
     /// The worker that leads the shard, if it is known.
     #[schemars(with = "Option<String>")]
     pub leader: Option<WorkerId>,
+    /// The certificates that reach other keys because of this request. Only a `PUT` can have this field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The response of `GET /cluster/keyspaces`.
@@ -62,4 +65,6 @@ pub struct KeyspaceSettings {
     /// A lower revision is raised to at least this one, which compacts all history and ends all watches.
     #[serde(default, deserialize_with = "integer")]
     pub min_revision: Option<u64>,
+    /// The common names of further client certificates that reach this keyspace. A name may end with `*`.
+    pub certificates: Option<Vec<String>>,
 }

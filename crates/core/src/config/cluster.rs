@@ -67,4 +67,6 @@ cluster_settings! {
     pub backup_schedule: Option<Schedule>,
     #[doc(hidden)]
     pub schedule_memory: ScheduleMemory,
+    #[doc(hidden)]
+    pub keyspaces: super::keyspaces::KeyspaceChoice,
 }

@@ -11,6 +11,8 @@ mod address;
 mod cluster;
 mod datacenters;
 pub mod file;
+#[doc(hidden)]
+pub mod keyspaces;
 mod memory;
 mod node;
 mod options;

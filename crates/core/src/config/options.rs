@@ -18,6 +18,7 @@ use serde::{
 
 use super::{
     ClusterSettings, ExtendedConfig,
+    keyspaces::UNCONFIRMED_OPTION,
     schedule::{EXTRAS_OPTION, Extras, SCHEDULE_OPTION, Schedule, ScheduleMemory},
     table::{self, AnyPlace, SETTINGS, Setting},
 };
@@ -25,8 +26,8 @@ use super::{
 /// The byte that announces options after a value.
 const OPTIONS_FOLLOW: u8 = 1;
 
-/// Encoded settings by their names: rows of the table, and the schedule of backups. In a map, a missing name
-/// means the default. In a change of the settings, it means no change.
+/// Encoded settings by their names: rows of the table, the schedule of backups, and unconfirmed keyspaces.
+/// In a map, a missing name means the default. In a change of the settings, it means no change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterOptions(BTreeMap<String, Vec<u8>>);
 
@@ -41,6 +42,9 @@ impl ClusterOptions {
             }
             if name == EXTRAS_OPTION {
                 return decode_plain::<Extras>(bytes).ok().map(|_| needed.max(ClusterVersion::BIRTHS));
+            }
+            if name == UNCONFIRMED_OPTION {
+                return decode_plain::<Vec<String>>(bytes).ok().map(|_| needed.max(ClusterVersion::BIRTHS));
             }
             let place = place_of(Setting::named(name)?)?;
             place.decode(&mut table::defaults(), bytes).then(|| needed.max(place.rules().since))
@@ -74,6 +78,8 @@ impl ClusterOptions {
     pub(super) fn decode_into(&self, config: &mut ExtendedConfig) {
         config.cluster.backup_schedule = self.backup_schedule();
         config.cluster.schedule_memory = self.schedule_memory();
+        let unconfirmed = self.0.get(UNCONFIRMED_OPTION).and_then(|bytes| decode_plain(bytes).ok());
+        config.cluster.keyspaces.unconfirmed = unconfirmed.unwrap_or_default();
         for (name, bytes) in &self.0 {
             if let Some(place) = Setting::named(name).and_then(place_of) {
                 place.decode(config, bytes);
@@ -106,6 +112,9 @@ impl ClusterSettings {
         }
         if self.schedule_extras() != before.cluster.schedule_extras() {
             options.insert(EXTRAS_OPTION.to_owned(), encode_plain(&self.schedule_extras(), &[]));
+        }
+        if self.keyspaces.unconfirmed != before.cluster.keyspaces.unconfirmed {
+            options.insert(UNCONFIRMED_OPTION.to_owned(), encode_plain(&self.keyspaces.unconfirmed, &[]));
         }
         ClusterOptions(options)
     }

@@ -17,6 +17,7 @@ use super::{
     Address, ClusterSettings, Config, ExtendedConfig, Memory, Origin, Partitioner, Settings, TlsMode,
     datacenters::{DEFAULT_DATACENTER, MAX_DATACENTERS, is_datacenter},
     file::Field,
+    keyspaces::{MAX_CERTIFICATE_RULES, is_rule},
 };
 
 const SECOND: u64 = 1_000;
@@ -98,6 +99,13 @@ pub static SETTINGS: &[Setting] = &[
     // The minimum outlasts a confirmation that times out during an election, and the next one.
     live("cluster.token_cache_ttl", duration(10 * SECOND..=Settings::MAX_DURATION_MS, 25 * SECOND,
         at(|to| &mut to.cluster.token_cache_ttl_ms).since(ClusterVersion::OPTIONS).restored().root_only())),
+    live("cluster.keyspace_certificates", Unit::List { max: MAX_CERTIFICATE_RULES, is_item: is_rule,
+        item: "a certificate's common name and a keyspace, such as apiserver-1=blue or etcd-node-*=blue",
+        place: at(|to| &mut to.cluster.keyspaces.rules)
+            .since(ClusterVersion::BIRTHS).restored().root_only() }),
+    live("cluster.keyspace_auto_create", Unit::Flag { default: true,
+        place: at(|to| &mut to.cluster.keyspaces.creates_on_use)
+            .since(ClusterVersion::BIRTHS).restored().root_only() }),
 ];
 
 /// A row of [`SETTINGS`].

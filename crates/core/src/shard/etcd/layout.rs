@@ -25,8 +25,6 @@ use super::answer::{LeaseId, Phase, Place, Record, Revision, Status};
 use crate::shard::{AnyShard, cell, keys, view::Fatal};
 
 const FORMAT: u8 = 1;
-/// The longest name of a keyspace, which is that of a certificate's common name, in bytes.
-const MAX_KEYSPACE_NAME_BYTES: usize = 64;
 /// The quota of a keyspace unless an operator sets one.
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 /// What the cells of a put take besides its key and its value, in bytes.
@@ -133,9 +131,7 @@ pub(super) fn quota_bytes(key: &[u8], record: &Record) -> u64 {
 
 /// Returns whether a text may be the name of a keyspace.
 pub fn is_name(name: &str) -> bool {
-    name.len() <= MAX_KEYSPACE_NAME_BYTES
-        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:@".contains(&byte))
+    crate::config::keyspaces::is_name(name)
 }
 
 /// Returns the row of a keyspace.
