@@ -71,7 +71,7 @@ static VERSION: LazyLock<String> = LazyLock::new(|| match cfg!(debug_assertions)
         quoring up --detach --wait            # start the nodes of ./cluster.toml\n  \
         quoring --server 10.0.0.1:8080 status # show another cluster\n\n\
         Run quoring help COMMAND for a command's options and examples. Connection options, such as --server, \
-        may come before or after the command. A DURATION is an integer with ms, s, m, h or d, such as 7d.\n\n\
+        may come before or after the command. A DURATION is an integer with ms, s, m, h, d or w, such as 7d.\n\n\
         Exit codes: 0 done, 1 failed, 2 wrong usage, 4 not found."
 )]
 struct Cli {

@@ -7,7 +7,7 @@ import { encode, JsonValue } from "./values.js";
 const MAX_NAME_BYTES = 1024;
 const MAX_TTL_MS = 100 * 365 * 24 * 3_600_000;
 /** @type {Record<string, number>} */
-const UNIT_MS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
+const UNIT_MS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000, w: 604_800_000 };
 const LONE_SURROGATE = /\p{Surrogate}/u;
 
 /** @type {(what: string, wanted: string, found: any) => TypeError} */
@@ -136,7 +136,7 @@ export function callback(found, what) {
 
 /** @type {(found: unknown, what: string, low?: number, high?: number) => number} */
 export function milliseconds(found, what, low = 1, high = MAX_TTL_MS) {
-  const parts = typeof found === "string" ? /^(\d+)(ms|s|m|h|d)$/.exec(found) : null;
+  const parts = typeof found === "string" ? /^(\d+)(ms|s|m|h|d|w)$/.exec(found) : null;
   const ms = parts ? Number(parts[1]) * UNIT_MS[parts[2]] : found;
   if (typeof ms !== "number") throw new TypeError(`${what} must be milliseconds, or a text such as "10s"`);
   if (!(ms >= low && ms <= high)) throw new RangeError(`${what} must be from ${low} to ${high} ms, not ${ms} ms`);

@@ -8,19 +8,28 @@
 pub const DURATION_UNITS: [(&str, u64); 4] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
 
 /// The units in which a duration is read. A day always has 24 hours.
-pub(crate) const ACCEPTED_DURATION_UNITS: [(&str, u64); 5] = {
+pub(crate) const ACCEPTED_DURATION_UNITS: [(&str, u64); 6] = {
     let [ms, s, m, h] = DURATION_UNITS;
-    [ms, s, m, h, ("d", 86_400_000)]
+    [ms, s, m, h, ("d", 86_400_000), ("w", 604_800_000)]
 };
 
-/// The units of a size, in bytes.
+/// The units in which a size is written, in bytes.
 const SIZE_UNITS: [(&str, u64); 4] = [("B", 1), ("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30)];
+
+/// The units in which a size is read. `2G` is refused, because it is decimal to Kubernetes and binary to
+/// Docker and systemd.
+#[rustfmt::skip]
+pub(crate) const ACCEPTED_SIZE_UNITS: [(&str, u64); 14] = [
+    ("B", 1), ("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40),
+    ("Ki", 1 << 10), ("Mi", 1 << 20), ("Gi", 1 << 30), ("Ti", 1 << 40),
+    ("kB", 1_000), ("KB", 1_000), ("MB", 1_000_000), ("GB", 1_000_000_000), ("TB", 1_000_000_000_000),
+];
 
 /// Why a text is not a valid duration or size.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidUnit {
     /// It is not a duration.
-    #[error("'{0}' is not a valid duration: use an integer and ms, s, m, h or d, such as 30s")]
+    #[error("'{0}' is not a valid duration: use an integer and ms, s, m, h, d or w, such as 30s")]
     Duration(String),
     /// It is not a size.
     #[error("'{0}' is not a valid size: use an integer and B, KiB, MiB or GiB, such as 8MiB")]
@@ -33,14 +42,14 @@ pub enum InvalidUnit {
 /// Maximum length of the input quoted in an error, in characters.
 const MAX_SHOWN_CHARS: usize = 40;
 
-/// Parses `500ms`, `30s`, `5m`, `2h` or `7d` into milliseconds.
+/// Parses `500ms`, `30s`, `5m`, `2h`, `7d` or `2w` into milliseconds.
 pub fn parse_duration_ms(text: &str) -> Result<u64, InvalidUnit> {
     parse(text, &ACCEPTED_DURATION_UNITS, InvalidUnit::Duration)
 }
 
-/// Parses `100B`, `64KiB`, `8MiB` or `1GiB` into bytes.
+/// Parses `100B`, `64KiB`, `2Gi` or `2GB` into bytes.
 pub fn parse_size_bytes(text: &str) -> Result<u64, InvalidUnit> {
-    parse(text, &SIZE_UNITS, InvalidUnit::Size)
+    parse(text, &ACCEPTED_SIZE_UNITS, InvalidUnit::Size)
 }
 
 /// Parses a time of RFC 3339, in UTC or with an offset, into milliseconds since 1970. A year before 1969
@@ -116,6 +125,12 @@ mod tests {
     }
 
     #[test]
+    fn the_units_of_other_tools_have_their_usual_meanings() {
+        assert_eq!(parse_duration_ms("2w"), parse_duration_ms("14d"));
+        assert_eq!(["2Gi", "2GB", "1TiB"].map(parse_size_bytes), [2 << 30, 2_000_000_000, 1 << 40].map(Ok));
+    }
+
+    #[test]
     fn days_are_read_but_never_written() {
         assert_eq!(parse_duration_ms("7d").map(format_duration_ms), Ok("168h".to_owned()));
     }
@@ -133,11 +148,11 @@ mod tests {
     #[test]
     fn anything_else_is_refused() {
         for text in
-            ["", "30", "s", "30 s", " 30s", "30s ", "+30s", "-1s", "1.5s", "30S", "1w", "30sec", "٣s", "8MiB"]
+            ["", "30", "s", "30 s", " 30s", "30s ", "+30s", "-1s", "1.5s", "30S", "1y", "30sec", "٣s", "8MiB"]
         {
             assert_eq!(parse_duration_ms(text), Err(InvalidUnit::Duration(text.into())));
         }
-        for text in ["", "8", "MiB", "8 MiB", "8MB", "8mib", "8K", "-8B", "8.5MiB", "1TiB", "30s"] {
+        for text in ["", "8", "MiB", "8 MiB", "8Mb", "8mib", "8K", "-8B", "8.5MiB", "2G", "30s"] {
             assert_eq!(parse_size_bytes(text), Err(InvalidUnit::Size(text.into())));
         }
     }

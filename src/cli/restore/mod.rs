@@ -46,10 +46,10 @@ use crate::{
 /// With --keyspace, one etcd keyspace of a running cluster is replaced, and its revision rises. The command
 /// asks first if the keyspace has keys. The keyspace serves no client until the restore is complete.
 ///
-/// A new cluster may have any number of nodes and shards. It takes partitioner, consul_datacenters,
-/// max_value and token_cache_ttl from the backup, unless its cluster.toml sets them, and each difference is
-/// printed. The cluster serves no data until the restore is complete. To resume an interrupted restore, run
-/// the same command again.
+/// A new cluster may have any number of nodes and shards. It takes the settings that its data and clients
+/// need, such as partitioner and allowed_hosts, from the backup, unless its cluster.toml sets them. Each
+/// difference is printed. The cluster serves no data until the restore is complete. To resume an interrupted
+/// restore, run the same command again.
 ///
 /// The nodes of cluster.toml are started and left running. Start nodes on other machines with --restore, and
 /// name one of them with --server.

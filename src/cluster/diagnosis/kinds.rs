@@ -101,8 +101,8 @@ mod tests {
         let mut without_alert: BTreeSet<_> = ALL.iter().map(|kind| kind.name).collect();
         for rule in include_str!("../../../docs/alerts.yaml").split("- alert: Quoring").skip(1) {
             let alert = rule.lines().next().unwrap();
-            // Only Prometheus knows what it scrapes.
-            if alert == "NotScraped" {
+            // Only Prometheus knows what it scrapes. The other alert pages for a finding that has lasted.
+            if ["NotScraped", "BackupLongOverdue"].contains(&alert) {
                 continue;
             }
             let kind =

@@ -445,7 +445,7 @@ mod tests {
             r#"{"op":"put","key":"k","base64":"!"}"#,
             r#"{"op":"put","key":"k","value":1}"#,
             r#"{"op":"put","key":"","value":"v"}"#,
-            r#"{"op":"put","key":"k","value":"v","ttl":"1w"}"#,
+            r#"{"op":"put","key":"k","value":"v","ttl":"1y"}"#,
             r#"{"op":"put","key":"k","value":"v","ttl":30}"#,
             r#"{"op":"put","key":"k","value":"v","content_type":"a\nb"}"#,
             r#"{"op":"put","key":"k","value":"v","if_version":-1}"#,

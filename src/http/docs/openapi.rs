@@ -431,7 +431,7 @@ impl Param {
             ),
             Param::MaxStale => (
                 false,
-                json!({ "type": "string", "pattern": "^(0|[0-9]+(ms|s|m|h|d))$" }),
+                json!({ "type": "string", "pattern": "^(0|[0-9]+(ms|s|m|h|d|w))$" }),
                 "With 'consistency=bounded': the response shows every write acknowledged this long ago.",
             ),
             Param::After => (false, cursor(), "The position to resume from."),
@@ -450,7 +450,7 @@ impl Param {
             ),
             Param::Wait => (
                 false,
-                json!({ "type": "string", "pattern": format!("^(0|0+(ms|s|m|h|d))$|{}", patterns::duration_up_to(MAX_WAIT.as_millis() as u64)) }),
+                json!({ "type": "string", "pattern": format!("^(0|0+(ms|s|m|h|d|w))$|{}", patterns::duration_up_to(MAX_WAIT.as_millis() as u64)) }),
                 "How long to wait for a change, or for the lock.",
             ),
             Param::Lease | Param::Contender => {
@@ -514,7 +514,7 @@ impl Param {
             Param::From => (false, bound(), "The first name, inclusive."),
             Param::Grace => (
                 false,
-                json!({ "type": "string", "pattern": "^(0|[0-9]+(ms|s|m|h|d))$", "default": "0s" }),
+                json!({ "type": "string", "pattern": "^(0|[0-9]+(ms|s|m|h|d|w))$", "default": "0s" }),
                 "How long the previous secret stays valid.",
             ),
             Param::Id => (true, components.request(of::<WorkerId>), "The worker's id."),

@@ -286,7 +286,7 @@ mod tests {
         assert_eq!(ttl("ttl=500ms").unwrap(), Some(500));
         assert_eq!(ttl("ttl=2h").unwrap(), Some(7_200_000));
         for bad in
-            ["ttl=", "ttl=30", "ttl=0s", "ttl=-1s", "ttl=1w", "ttl=999999999h", "ttl=99999999999999999999s"]
+            ["ttl=", "ttl=30", "ttl=0s", "ttl=-1s", "ttl=1y", "ttl=999999999h", "ttl=99999999999999999999s"]
         {
             assert!(ttl(bad).is_err(), "{bad}");
         }

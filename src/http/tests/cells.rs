@@ -201,7 +201,7 @@ async fn an_expired_cell_is_absent() {
     server.model.advance_ms(1);
     assert_eq!(server.get("/kv/k").await.problem(404)["missing"], "table");
     server.send("PUT", "/kv/k", &[("if-none-match", "*")], b"v").await.ok();
-    for bad in ["0s", "5", "-1s", "x", "", "1w"] {
+    for bad in ["0s", "5", "-1s", "x", "", "1y"] {
         server.put(&format!("/kv/k?ttl={bad}"), b"v").await.problem(400);
     }
 }

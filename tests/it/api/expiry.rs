@@ -133,7 +133,7 @@ async fn a_ttl_is_a_duration() {
     for good in ["30s", "500ms", "5m", "2h", "7d"] {
         node.put(format!("/kv/expiry-good?ttl={good}"), "x").await.is(200);
     }
-    for bad in ["", "5", "s", "-5s", "1.5s", "5w", "5%20s", "99999999999999999999s"] {
+    for bad in ["", "5", "s", "-5s", "1.5s", "5y", "5%20s", "99999999999999999999s"] {
         node.put(format!("/kv/expiry-bad?ttl={bad}"), "x").await.problem(400);
     }
     node.get("/kv/expiry-bad").await.problem(404);

@@ -17,7 +17,7 @@ async fn every_mistake_is_named_with_its_line() {
         (format!("{head}[cluster]\n\npartitioner = \"sha1\"\n"), 5, "partitioner"),
         (format!("{head}[cluster]\nping_interval = \"5\"\n"), 4, "ping_interval"),
         (format!("{head}[cluster]\nrequest_timeout = 5\n"), 4, "request_timeout"),
-        (format!("{head}[cluster]\nmax_value = \"8MB\"\n"), 4, "max_value"),
+        (format!("{head}[cluster]\nmax_value = \"8M\"\n"), 4, "max_value"),
         (format!("{head}[cluster]\nname = \"x\"\nreplicas = 3\n"), 5, "replicas"),
         (format!("{head}[[worker]]\nport = {port}\n"), 4, "port"),
         (format!("{head}[[worker]]\nport = 0\n"), 4, "port"),

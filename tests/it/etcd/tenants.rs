@@ -54,7 +54,7 @@ async fn bad_names_and_settings_create_nothing() {
     for name in ["-a", "a%2Fb", "a%22", "%C3%A9", &"x".repeat(65)] {
         node.put(path(name), "").await.problem(400);
     }
-    for body in [r#"{"quota":0}"#, r#"{"quota":"2GB"}"#, r#"{"size":1}"#, r#"{"min_revision":-1}"#, "[]"] {
+    for body in [r#"{"quota":0}"#, r#"{"quota":"2G"}"#, r#"{"size":1}"#, r#"{"min_revision":-1}"#, "[]"] {
         node.put(path("unmade"), body).await.problem(400);
     }
     let too_high = node.call("PUT", path("unmade")).json(&json!({ "min_revision": u64::MAX }));
@@ -145,7 +145,7 @@ async fn a_local_cluster_gains_and_loses_tenants() {
     run("keyspace remove blue --yes").await.exits(0);
     run("auth token show blue").await.exits(4);
     until_error(PERMISSION_DENIED, "permission denied", async || blue.get("k").await).await;
-    run("keyspace create blue").await.exits(0);
+    assert!(run("keyspace create blue").await.exits(0).stderr.contains("its old certificates open this one"));
     assert_eq!(until_ok(async || blue.get("k").await).await, None);
 
     // A removal that has ended halfway can be repeated, and none revokes a namesake.

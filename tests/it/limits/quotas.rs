@@ -27,7 +27,7 @@ async fn rates_are_limited_and_retry_after_is_true() {
         json!({ "rate": 1 }),
         json!({ "requests_per_second": 0 }),
         json!({ "stored_bytes": -1 }),
-        json!({ "stored_bytes": "1GB" }),
+        json!({ "stored_bytes": "1G" }),
         json!({ "tables": { "*": 1 } }),
     ] {
         set("shop", bad).await.problem(400);

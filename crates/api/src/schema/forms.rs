@@ -75,7 +75,7 @@ pub enum Size {
     /// A number of bytes.
     Bytes(u64),
     /// A number with a unit, such as `8MiB`.
-    Text(#[schemars(extend("pattern" = "^[0-9]+(B|KiB|MiB|GiB)$"))] String),
+    Text(#[schemars(extend("pattern" = patterns::size("[0-9]+")))] String),
 }
 
 /// A size per second, which is not zero.
@@ -85,5 +85,5 @@ pub enum Rate {
     /// A number of bytes.
     Bytes(NonZeroU64),
     /// A number with a unit, such as `8MiB`.
-    Text(#[schemars(extend("pattern" = "^0*[1-9][0-9]*(B|KiB|MiB|GiB)$"))] String),
+    Text(#[schemars(extend("pattern" = patterns::size("0*[1-9][0-9]*")))] String),
 }

@@ -3,7 +3,7 @@
 
 use crate::{
     limits::{MAX_CONTENT_TYPE_BYTES, MAX_TTL_MS},
-    units::ACCEPTED_DURATION_UNITS,
+    units::{ACCEPTED_DURATION_UNITS, ACCEPTED_SIZE_UNITS},
 };
 
 /// Standard base64, padded, without stray bits at its end.
@@ -40,6 +40,11 @@ pub fn new_ttl() -> String {
 /// A duration that is not zero, and at most this long.
 pub fn duration_up_to(most_ms: u64) -> String {
     format!("^({})$", duration_forms(most_ms))
+}
+
+/// A size whose digits match `number`.
+pub(crate) fn size(number: &str) -> String {
+    format!("^{number}({})$", ACCEPTED_SIZE_UNITS.map(|(unit, _)| unit).join("|"))
 }
 
 fn ttl_forms() -> String {

@@ -60,13 +60,14 @@ impl ClusterSettings {
             let value = toml::Value::try_from(value).map_err(|error| invalid(key, error))?;
             text += &format!("{key} = {value}\n");
         }
-        let patched = resolve::settings(&text)
+        let mut patched = resolve::settings(&text)
             .map_err(|error| invalid(error.key.trim_start_matches("cluster."), error.message))?;
         if let Some((setting, why)) = patched.too_new() {
             let needed_version = options::place_of(setting).map(|place| place.rules().since);
             return Err(InvalidSetting { needed_version, ..invalid(setting.name(), why) });
         }
         self.check_successor(&patched)?;
+        patched.keyspaces.unconfirmed.clone_from(&self.keyspaces.unconfirmed);
         Ok(Self {
             backup_schedule: self.backup_schedule.clone(),
             schedule_memory: self.schedule_memory.clone(),

@@ -66,11 +66,11 @@ pub static SETTINGS: &[Setting] = &[
         at(|to| &mut to.cluster.idle_timeout_ms))),
     live("cluster.allowed_hosts", Unit::List { max: Settings::MAX_ALLOWED,
         is_item: Address::is_host, item: "a host without a port, such as kv.example.com",
-        place: at(|to| &mut to.cluster.allowed_hosts).root_only() }),
+        place: at(|to| &mut to.cluster.allowed_hosts).restored().root_only() }),
     live("cluster.allowed_origins", Unit::List { max: Settings::MAX_ALLOWED,
         is_item: |origin| Origin::parse(origin).is_some(),
         item: "an origin as browsers send it, such as https://admin.example.com",
-        place: at(|to| &mut to.cluster.allowed_origins).root_only() }),
+        place: at(|to| &mut to.cluster.allowed_origins).restored().root_only() }),
     node("cluster.cache", size(Memory::CACHE_BYTES, 256 * MIB,
         at(|to| &mut to.memory.cache_bytes))),
     node("cluster.memtables", size(Memory::MEMTABLES_BYTES, 96 * MIB,
@@ -205,7 +205,7 @@ impl<W, R> Place<W, R> {
         self
     }
 
-    /// Has a restore take the setting from its backup, because it belongs to the data or the tokens. The
+    /// Has a restore take the setting from its backup, because it belongs to the data or its clients. The
     /// other settings describe the machines, which a restore may change.
     const fn restored(mut self) -> Self {
         self.rules.is_restored = true;

@@ -202,7 +202,7 @@ fn each_mistake_is_one_line_that_names_key_and_line() {
         ("[cluster]\npartitioner = 5", "4: cluster.partitioner: must be a string in quotes, is an integer"),
         (
             "[cluster]\nping_interval = \"5\"",
-            "4: cluster.ping_interval: '5' is not a valid duration: use an integer and ms, s, m, h or d, such \
+            "4: cluster.ping_interval: '5' is not a valid duration: use an integer and ms, s, m, h, d or w, such \
              as 30s",
         ),
         (
@@ -228,8 +228,8 @@ fn each_mistake_is_one_line_that_names_key_and_line() {
         ("[cluster]\nstop_delay = \"2h\"", "4: cluster.stop_delay: must be 0ms to 1h, is 2h"),
         ("[cluster]\nrequest_timeout = \"11m\"", "4: cluster.request_timeout: must be 10ms to 10m, is 11m"),
         (
-            "[cluster]\nmax_value = \"8MB\"",
-            "4: cluster.max_value: '8MB' is not a valid size: use an integer and B, KiB, MiB or GiB, such as \
+            "[cluster]\nmax_value = \"8M\"",
+            "4: cluster.max_value: '8M' is not a valid size: use an integer and B, KiB, MiB or GiB, such as \
              8MiB",
         ),
         ("[cluster]\nmax_value = \"0B\"", "4: cluster.max_value: must be 1B to 32MiB, is 0B"),
@@ -261,8 +261,8 @@ fn each_mistake_is_one_line_that_names_key_and_line() {
         ("[cluster]\nmemtables = 64", "4: cluster.memtables: must be a string in quotes, is an integer"),
         ("[cluster]\nqueues = \"3GiB\"", "4: cluster.queues: must be 2MiB to 1GiB, is 3GiB"),
         (
-            "[cluster]\nqueues = \"64MB\"",
-            "4: cluster.queues: '64MB' is not a valid size: use an integer and B, KiB, MiB or GiB, such as 8MiB",
+            "[cluster]\nqueues = \"64M\"",
+            "4: cluster.queues: '64M' is not a valid size: use an integer and B, KiB, MiB or GiB, such as 8MiB",
         ),
         ("[cluster]\nname = \"\"", "4: cluster.name: must be 1 to 64 printable characters"),
         ("[cluster]\nname = \"a\\nb\"", "4: cluster.name: must be 1 to 64 printable characters"),

@@ -205,7 +205,9 @@ impl Guard {
                 "only a PUT or an update of a cell, alone or in POST /txn, can give the cell to a lease; a lease is a \
                  condition in POST /txn"
             }
-            Meaning::Ttl if self.takes("ttl") => "a TTL is ?ttl=30s, in lower case and with ms, s, m, h or d",
+            Meaning::Ttl if self.takes("ttl") => {
+                "a TTL is ?ttl=30s, in lower case and with ms, s, m, h, d or w"
+            }
             Meaning::Ttl => {
                 "a TTL is the member \"ttl\": \"30s\" of a put in POST /batch, or ?ttl=30s on a PUT"
             }
