@@ -96,6 +96,8 @@ pub(crate) struct Clients {
     /// While set, no client begins an operation.
     pub(crate) paused: bool,
     pub(crate) writes_large_values: bool,
+    /// These clients send no births, so they may retry only where shards keep their records.
+    pub(crate) retries: bool,
 }
 
 fn row(key: usize) -> String {
@@ -120,6 +122,7 @@ impl Clients {
             versions: BTreeMap::new(),
             paused: false,
             writes_large_values: false,
+            retries: true,
         }
     }
 
@@ -247,7 +250,7 @@ impl Clients {
                 Some(Action::Put { column: COLUMN.into(), value })
             }
         };
-        let named = client.rng.random_bool(0.5);
+        let named = client.rng.random_bool(0.5) && self.retries;
         let name = u128::from(value);
         let command = action.map(|action| Command {
             writes: vec![Write {

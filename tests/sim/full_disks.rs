@@ -93,12 +93,12 @@ pub(crate) fn play(world: &mut World, seed: u64) -> Result<(), Failure> {
     world.check_invariants()
 }
 
-fn fill(world: &mut World, place: NodeIndex) {
+pub(crate) fn fill(world: &mut World, place: NodeIndex) {
     world.log_event(format!("the disk of {} is full", world.nodes[place].name));
     world.nodes[place].gate().set_disk_full(true);
 }
 
-fn work(world: &mut World, clients: &mut Clients, ms: u64) -> Result<(), Failure> {
+pub(crate) fn work(world: &mut World, clients: &mut Clients, ms: u64) -> Result<(), Failure> {
     for _ in 0..ms {
         world.tick()?;
         clients.step(world)?;
@@ -106,7 +106,7 @@ fn work(world: &mut World, clients: &mut Clients, ms: u64) -> Result<(), Failure
     Ok(())
 }
 
-fn delete(world: &mut World, at: NodeIndex, row: &str) -> Result<Result<(), Error>, Failure> {
+pub(crate) fn delete(world: &mut World, at: NodeIndex, row: &str) -> Result<Result<(), Error>, Failure> {
     let mut command = requests::command(row, "");
     command.writes[0].ops[0].action = Action::DeleteRow;
     requests::run_on(world, at, |node, deadline| async move {
@@ -114,7 +114,7 @@ fn delete(world: &mut World, at: NodeIndex, row: &str) -> Result<Result<(), Erro
     })
 }
 
-fn require(holds: bool, what: &str) -> Result<(), Failure> {
+pub(crate) fn require(holds: bool, what: &str) -> Result<(), Failure> {
     if holds { Ok(()) } else { Err(violation(format!("not true: {what}"))) }
 }
 

@@ -9,6 +9,7 @@ use super::{
     clients::{Clients, Reads},
     clones::clone_a_node,
     damage::{Damage, Harm},
+    duplicates::Duplicates,
     fault_kinds::{FAULTS, Fault},
     faults::Faults,
     merger::{Merger, nothing_is_left},
@@ -76,6 +77,8 @@ pub(crate) struct Plan {
     pub(crate) watches: watches::Load,
     /// Whether etcd keyspaces have clients.
     pub(crate) has_keyspaces: bool,
+    /// Whether shards keep hardly any idempotency records, while writes are repeated late.
+    pub(crate) has_duplicates: bool,
 }
 
 impl Default for Plan {
@@ -98,6 +101,7 @@ impl Default for Plan {
             transactions: Load::LIGHT,
             watches: watches::Load::LIGHT,
             has_keyspaces: false,
+            has_duplicates: false,
         }
     }
 }
@@ -176,11 +180,13 @@ pub(crate) fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, 
     }
     world.log_event("the cluster is whole, and clients come");
     let mut clients = Clients::new(seed, plan.clients, plan.keys, plan.reads);
+    clients.retries = !plan.has_duplicates;
     clients.writes_large_values = plan.writes_large_values;
     let mut owners = RowWriters::new(seed, plan.owners, plan.off_ms);
     let mut transactions = Transactions::new(seed, transactions::TABLE, plan.transactions);
     let mut watches = Watches::new(seed, plan.watches);
     let mut keyspaces = plan.has_keyspaces.then(|| Keyspaces::new(seed));
+    let mut duplicates = plan.has_duplicates.then(|| Duplicates::new(seed));
     let mut faults = Faults::new(seed, plan.faults.clone());
     let mut verifier = plan.verifies.then(Verifier::default);
     let mut merger = plan.merges.then(|| Merger::new(seed, plan.thaws_early));
@@ -189,6 +195,7 @@ pub(crate) fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, 
         world.tick()?;
         faults.step(world)?;
         damage.iter_mut().try_for_each(|damage| damage.step(world))?;
+        duplicates.iter_mut().for_each(|duplicates| duplicates.step(world));
         merger.iter_mut().for_each(|merger| merger.step(world, &mut faults));
         verifier.iter_mut().try_for_each(|verifier| verifier.step(world))?;
         clients.step(world)?;
@@ -246,6 +253,7 @@ pub(crate) fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, 
         }
     }
     let transactions = transactions.finish(world)?;
+    duplicates.map(|duplicates| duplicates.finish(world)).transpose()?;
     let watches = watches.finish(world)?;
     let keyspaces = keyspaces.map(|keyspaces| keyspaces.finish(world, false)).transpose()?;
     if plan.merges {

@@ -13,9 +13,10 @@ use super::{
     lost_majorities::{self, Recoveries},
     run::{Plan, Report, WRONG_OFF_MS, replicas, run},
     seeds::{PlanName, are_fixed, are_representative, for_plan},
+    stale_copies,
     transactions::Load,
     watches::{self, etcd::USUAL_CASES},
-    world::{Spec, Tally, World},
+    world::{Failure, Spec, Tally, World},
 };
 
 /// Runs the seeds of a plan. `test` is the name of the calling test.
@@ -189,6 +190,27 @@ fn transactions_under_faults() {
     assert!(!are_representative() || reports.iter().any(|report| report.merges.1 > 0), "{reports:?}");
 }
 
+#[test]
+fn late_duplicates_with_tiny_record_limits() {
+    let plan = |seed: u64| Plan {
+        spec: Spec { shards: 3, ..Spec::random(seed) },
+        faults: match seed % 2 {
+            0 => [fault_kinds::with_changes(), vec![Fault::MuteToLeader; 4]].concat(),
+            _ => [&fault_kinds::GENTLE[..], &[Fault::QuickRestart]].concat(),
+        },
+        faults_ms: 8_000,
+        merges: !seed.is_multiple_of(4),
+        clients: 1,
+        owners: 0,
+        transactions: Load::NONE,
+        watches: watches::Load::NONE,
+        has_duplicates: true,
+        ..Plan::default()
+    };
+    let reports = reports(PlanName::Duplicates, "late_duplicates_with_tiny_record_limits", plan);
+    assert!(!are_representative() || reports.iter().any(|report| report.merges.1 > 0), "{reports:?}");
+}
+
 /// Watchers and holders of a lock all the time, while their shards split, merge and move.
 #[test]
 fn watches_and_locks_under_faults() {
@@ -304,20 +326,29 @@ fn full_disks_while_the_cluster_changes() {
     all(PlanName::FullDisks, "full_disks_while_the_cluster_changes", plan);
 }
 
-#[test]
-fn writes_follow_the_majority_with_room() {
-    for seed in for_plan(PlanName::Room) {
+fn with_full_disks(plan: PlanName, test: &str, play: fn(&mut World, u64) -> Result<(), Failure>) {
+    for seed in for_plan(plan) {
         let mut world = World::new(seed, full_disks::spec(seed)).unwrap();
-        if let Err(failure) = full_disks::play(&mut world, seed) {
+        if let Err(failure) = play(&mut world, seed) {
             panic!(
-                "plan Room, seed {seed}: {failure}\nthe last events:\n{}{}\
-                 again: SIM_SEED={seed} cargo test --test sim majority_with_room -- --nocapture",
+                "plan {plan:?}, seed {seed}: {failure}\nthe last events:\n{}{}\
+                 again: SIM_SEED={seed} cargo test --test sim {test} -- --nocapture",
                 world.events(),
                 replicas(&world)
             );
         }
-        println!("Room, seed {seed}: {} ms", world.now);
+        println!("{plan:?}, seed {seed}: {} ms", world.now);
     }
+}
+
+#[test]
+fn writes_follow_the_majority_with_room() {
+    with_full_disks(PlanName::Room, "majority_with_room", full_disks::play);
+}
+
+#[test]
+fn full_replicas_give_up_stale_copies() {
+    with_full_disks(PlanName::StaleCopies, "give_up_stale_copies", stale_copies::play);
 }
 
 #[test]

@@ -29,6 +29,8 @@ pub(crate) enum PlanName {
     Room,
     Keyspaces,
     RecoveredKeyspaces,
+    Duplicates,
+    StaleCopies,
 }
 
 /// Seeds that once failed: the plan, the seed, and the bug. Add the seed here when you fix what it found.

@@ -344,7 +344,8 @@ fn text_errors(path: &str, text: &str) -> Vec<String> {
 
 /// Complains about other ways to read the wall clock than those of [`CLOCK`], which a simulation replaces.
 fn wall_clocks(path: &str, text: &str) -> Vec<String> {
-    if path.starts_with(CLOCK) {
+    // The client cannot use the server's clock, and runs in no simulation.
+    if path.starts_with(CLOCK) || path == "crates/client/src/births.rs" {
         return Vec::new();
     }
     let code = code(&before_tests(path, text));

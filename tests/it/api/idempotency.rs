@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::harness::{Cluster, Http};
+use crate::harness::{Cluster, Http, Spec, decided};
 
 #[tokio::test]
 async fn a_repeat_changes_nothing_at_any_node() {
@@ -135,4 +135,36 @@ async fn a_slot_repeats_its_last_write_and_refuses_earlier_ones() {
     }
     node.put(path, "wrong").header("quoring-slot", "mine:3").await.problem(400);
     node.get(path).await.says("last");
+}
+
+#[tokio::test]
+async fn a_birth_needs_a_key_and_the_time_of_the_cluster() {
+    let node = Cluster::shared().await.any();
+    let now: u64 = node.get("/healthz").await.is(200).header("quoring-time").unwrap().parse().unwrap();
+    let put = |birth: u64| node.put("/kv/born", "v").header("quoring-birth", birth.to_string());
+    put(now).await.problem(400);
+    put(now / 1_000).header("idempotency-key", "seconds").await.problem(400);
+    put(now + 3_600_000).header("idempotency-key", "ahead").await.problem(503);
+    node.get("/kv/born").await.problem(404);
+    let first = put(now).header("idempotency-key", "right").await.is(200).version();
+    assert_eq!(put(now).header("idempotency-key", "right").await.is(200).version(), first);
+}
+
+#[tokio::test]
+async fn large_answers_evict_no_keys() {
+    let cluster = Cluster::start("large-answers", Spec { nodes: 1, shards: 1, ..Spec::both_roles() }).await;
+    let node = cluster.any();
+    let small = || node.put("/kv/small", "v").header("idempotency-key", "small");
+    let version = decided(small()).await.is(200).version();
+    decided(node.put("/kv/large", "x".repeat(1 << 20))).await.is(200);
+    let ops =
+        json!({ "then": [{ "op": "get", "key": "large" }, { "op": "put", "key": "mark", "value": "" }] });
+    let large = |key: u32| node.call("POST", "/txn").json(&ops).header("idempotency-key", key.to_string());
+    for key in 0..70 {
+        decided(large(key)).await.is(200);
+    }
+    let mark = decided(node.get("/kv/mark")).await.is(200).version();
+    assert_eq!(decided(small()).await.is(200).version(), version);
+    assert_eq!(large(0).await.is(504).json()["type"], "urn:quoring:problem:forgotten");
+    assert_eq!(decided(node.get("/kv/mark")).await.is(200).version(), mark);
 }

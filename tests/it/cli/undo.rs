@@ -184,15 +184,18 @@ async fn a_time_chooses_the_newest_complete_backup_before_it() {
     }
     run(&cluster, "restore all --into kv").await.fails(1, &["--at"]);
     run(&cluster, "restore all --into kv --at 2020-01-31").await.fails(4, &["the oldest began"]);
-    fs::remove_file(format!("{}/complete", backups[1].1[1].trim_start_matches("file://"))).unwrap();
-    prints(run(&cluster, "backup verify all --at now").await, &[backups[0].1[1].as_str(), "OK"]);
+    let complete = format!("{}/complete", backups[1].1[1].trim_start_matches("file://"));
+    fs::rename(&complete, cluster.dir.path().join("aside")).unwrap();
+    run(&cluster, "backup verify all --at now").await.exits(1).names(&backups[1].1[1]);
+    fs::rename(cluster.dir.path().join("aside"), &complete).unwrap();
 
     // A newer folder has the tag of another cluster.
     let chain = backups[0].1[1].rsplit('-').next().unwrap();
     let foreign = cluster.dir.path().join(format!("all/20990101T000000.000Z-00000000-{chain}"));
     fs::create_dir(&foreign).unwrap();
     fs::write(foreign.join("complete"), "").unwrap();
-    run(&cluster, "backup verify all --at 2099-01-02").await.exits(1).names("damaged");
+    run(&cluster, "backup verify all --at 2099-01-02").await.exits(1).names("--of-cluster");
+    node.put("/kv/k", "third").await.is(200);
     run(&cluster, "restore all --at 2099-01-02 --into kv --key k").await.exits(0);
-    node.get("/kv/k").await.says("first");
+    node.get("/kv/k").await.says("second");
 }

@@ -16,7 +16,11 @@ use rustix::{
 };
 use serde_json::{Value, json};
 
-use super::verify::{falsify, start_run, until_report};
+use super::{
+    lost_backups::forge,
+    schedules::folder,
+    verify::{falsify, start_run, until_report},
+};
 use crate::etcd::{
     client::{Etcd, until_ok},
     tenants::{begin_restore, set_quota},
@@ -116,6 +120,7 @@ impl Drill {
         spare.set_command_prefix([prefix.map(Into::into).into(), disks[2].command_prefix()].concat());
         for node in cluster.nodes.iter_mut().chain([&mut spare]) {
             node.set_tls(&dir.join("tls"), Some("permissive"));
+            node.add_args(&["--tls-client-auth=optional"]);
         }
         cluster.restart_all().await;
         Some(Self { prometheus, spare, cluster, disks, clock, fired: RefCell::default() })
@@ -149,6 +154,7 @@ impl Drill {
         );
         // Only Prometheus knows what it scrapes.
         if failure != "NotScraped" {
+            let failure = &failure.replace("LongOverdue", "Overdue");
             check_named(self.cluster.nodes.iter().find(|node| node.is_up()).unwrap(), failure, node).await?;
         }
         eprintln!("{name}: {summary}");
@@ -169,6 +175,8 @@ impl Drill {
         self.until_data(&format!("count(up offset 2s == 1) == 4 unless count({alerts})")).await;
         // This cluster has one coordinator.
         self.until_firing(&["CoordinatorsAtRisk"], None).await;
+        let etcd = Etcd::plain(self.gateway().port).await;
+        until_ok(async || etcd.put("large", vec![0; 90 << 10]).await).await;
         for query in dashboard_queries() {
             self.until_data(&query).await;
         }
@@ -212,16 +220,26 @@ impl Drill {
     async fn lose_files(&self) {
         let (dir, server) = (self.cluster.dir.path(), format!("--server=127.0.0.1:{}", self.gateway().port));
         fs::create_dir(dir.join("backups")).unwrap();
-        quoring(dir, &["backup", "schedule", "backups", "--every=2s", "--keep=1h", "--now", &server])
-            .await
-            .exits(0);
+        let back_up = async |key: &str| {
+            fs::write(dir.join("backup.key"), key.repeat(64)).unwrap();
+            let line = format!(
+                "backup schedule backups --every=2s --keep=1h --key-file=backup.key --now --json {server}"
+            );
+            let printed = quoring(dir, &line.split(' ').collect::<Vec<_>>()).await.exits(0).stdout;
+            folder(&printed.parse::<Value>().unwrap()["last_good"]["to"])
+        };
+        let (first, second) = (back_up("1").await, back_up("1").await);
+        back_up("2").await;
+        forge(&first);
+        fs::remove_dir_all(second).unwrap();
+        self.until_firing(&["BackupKeyChanged", "BackupsForeign", "BackupsLost"], None).await;
         self.until_data("time() - quoring_backup_last_success_timestamp_seconds < 600").await;
         fs::rename(dir.join("backups"), dir.join("backups.aside")).unwrap();
         fs::write(dir.join("backups"), "").unwrap();
         fs::rename(dir.join("tls/node.key"), dir.join("key.aside")).unwrap();
         self.until_firing(&["CannotRestart"], Some(self.cluster.worker(0))).await;
         fs::rename(dir.join("key.aside"), dir.join("tls/node.key")).unwrap();
-        self.until_firing(&["BackupFailed", "BackupOverdue"], None).await;
+        self.until_firing(&["BackupFailed", "BackupOverdue", "BackupLongOverdue"], None).await;
         quoring(dir, &["backup", "schedule", "--off", &server]).await.exits(0);
     }
 
@@ -313,8 +331,11 @@ impl Drill {
     }
 
     async fn fill_a_keyspace(&self) {
-        let (gateway, etcd) = (self.gateway(), Etcd::plain(self.gateway().port).await);
-        until_ok(async || etcd.put("large", vec![0; 90 << 10]).await).await;
+        let gateway = self.gateway();
+        quoring(self.cluster.dir.path(), &["cert", "client", "host-1", "--days=3"]).await.exits(0);
+        let host = Etcd::tls(gateway.port, &self.cluster.dir.path().join("tls"), Some("host-1")).await;
+        until_ok(async || host.get("large").await).await;
+        self.until_firing(&["KeyspaceUnconfirmed", "ClientCertificateExpiring"], None).await;
         for (call, alert) in [
             (set_quota(gateway, "default", "100KiB"), "KeyspaceNearlyFull"),
             (set_quota(gateway, "default", "91KiB"), "KeyspaceFull"),

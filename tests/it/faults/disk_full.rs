@@ -16,6 +16,11 @@ const VALUE_BYTES: usize = 1 << 20;
 /// Starts a cluster in which each worker keeps its directory on a small disk of its own, which only its
 /// process sees. The test reaches it through a link.
 async fn cluster_on_small_disks() -> Cluster {
+    cluster_with_reserve("1GiB").await
+}
+
+/// The reserve in effect is at most half of a disk.
+async fn cluster_with_reserve(reserve: &str) -> Cluster {
     let spec = Spec {
         coordinators: 1,
         shards: 1,
@@ -25,6 +30,7 @@ async fn cluster_on_small_disks() -> Cluster {
     let mut cluster = Cluster::unstarted("room", spec).await;
     for worker in cluster.nodes.iter_mut().skip(1) {
         fs::create_dir_all(&worker.dir).unwrap();
+        worker.add_args(&[&format!("--disk-reserve={reserve}")]);
         use_small_disk(worker, "ln -s \"/proc/$$/root$0\" \"$0.inside\"");
     }
     cluster.restart_all().await;
@@ -132,6 +138,43 @@ async fn a_majority_with_room_goes_on_and_deletes_free_every_disk() {
     until_new_keys_get(node, 200).await;
     assert_eq!(decided(node.get("/kv/room-0")).await.is(200).body.len(), VALUE_BYTES);
     decided(node.get("/kv/room-1")).await.is(404);
+}
+
+/// Neither a second copy of the remaining data nor a compaction of all of it fits on the first disk.
+#[tokio::test]
+#[ignore = "waits for compactions: .ci/test release"]
+async fn a_replica_that_has_filled_its_disk_heals_while_writes_go_on() {
+    if !can_mount() {
+        return;
+    }
+    let cluster = cluster_with_reserve("32MiB").await;
+    let (small, node) = (cluster.worker(0), cluster.nodes[0].http());
+    let filler = fs::File::create(on_disk(small, "filler")).unwrap();
+    fallocate(&filler, FallocateFlags::empty(), 0, (DISK_MIB as u64 / 2) << 20).unwrap();
+    let store = async |key, bytes| {
+        eventually("a put", HEAL, async || {
+            (put(node, key, bytes).await == 200).then_some(()).ok_or(String::new())
+        })
+        .await;
+    };
+    for key in 0..760 {
+        store(key, VALUE_BYTES / 4).await;
+    }
+    until_full(small, true).await;
+    for key in 0..400 {
+        decided(node.delete(format!("/kv/room-{key}"))).await;
+    }
+    eventually("the replica is rebuilt", 2 * HEAL, async || {
+        store(rand::random_range(0..50), 8_000).await;
+        fs::read_to_string(&small.log).unwrap().contains("state rebuilt").then_some(()).ok_or(String::new())
+    })
+    .await;
+    until_full(small, false).await;
+    cluster.worker(1).kill();
+    for round in 0..10_000 {
+        store(round % 50, 8_000).await;
+    }
+    assert_eq!(decided(small.http().get("/kv/room-759")).await.is(200).body.len(), VALUE_BYTES / 4);
 }
 
 /// The shard never needs the full replica, so only its smaller size ends the pause.

@@ -19,6 +19,7 @@ mod kill;
 mod lease_outage;
 mod log;
 mod log_compaction;
+mod lost_backups;
 mod majority;
 mod merges;
 mod pause;

@@ -17,12 +17,12 @@ use crate::harness::{
 
 const SCHEDULE: &str = "/backups/schedule";
 
-async fn run(cluster: &Cluster, line: &str) -> Output {
+pub(super) async fn run(cluster: &Cluster, line: &str) -> Output {
     let line = format!("{line} --server 127.0.0.1:{}", cluster.any().port);
     quoring(cluster.dir.path(), &line.split(' ').collect::<Vec<_>>()).await
 }
 
-async fn until(cluster: &Cluster, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
+pub(super) async fn until(cluster: &Cluster, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
     eventually(what, START, async || {
         let status = decided(cluster.any().get(SCHEDULE)).await.is(200).json();
         if holds(&status) { Ok(status) } else { Err(status.to_string()) }
@@ -31,12 +31,12 @@ async fn until(cluster: &Cluster, what: &str, holds: impl Fn(&Value) -> bool) ->
 }
 
 /// Takes a scheduled backup, and returns its job.
-async fn back_up(cluster: &Cluster) -> Value {
+pub(super) async fn back_up(cluster: &Cluster) -> Value {
     let printed = run(cluster, "backup schedule --now --json").await.exits(0).stdout;
     serde_json::from_str::<Value>(&printed).unwrap()["last_good"].take()
 }
 
-fn folder(url: &Value) -> PathBuf {
+pub(super) fn folder(url: &Value) -> PathBuf {
     url.as_str().unwrap().strip_prefix("file://").unwrap().into()
 }
 
@@ -45,7 +45,7 @@ fn files(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 /// Returns the scheduled backups that have any file.
-fn stored(dir: &Path) -> BTreeSet<Name> {
+pub(super) fn stored(dir: &Path) -> BTreeSet<Name> {
     files(dir)
         .filter(|path| files(path).next().is_some())
         .filter_map(|path| Name::parse(path.to_str()?))

@@ -53,6 +53,11 @@ const FAILURES: &[(&str, &str, &[&str])] = &[
     ("CannotRestart", "cannot-restart", &["NODE would not start again", "--check safe-to-stop"]),
     ("BackupFailed", "backup-failed", &["the scheduled backup to", "failed at", "quoring backup schedule --now"]),
     ("BackupOverdue", "backup-overdue", &["is overdue", "quoring backup schedule --now"]),
+    ("BackupsLost", "backups-lost", &["cannot be restored", "quoring backup schedule --confirm gap"]),
+    ("BackupKeyChanged", "backup-key-changed", &["has changed", "quoring backup schedule --confirm key"]),
+    ("BackupsForeign", "backups-foreign", &["did not write", "quoring backup schedule --confirm foreign"]),
+    ("KeyspaceUnconfirmed", "keyspace-unconfirmed", &["a keyspace of its own", "quoring keyspace confirm host-1"]),
+    ("ClientCertificateExpiring", "client-certificate-expiring", &["host-1 expires within 3 days"]),
     // The further failures of docs/operations/recovery.md.
     ("a dead machine", "node-down", &["NODE is down", "quoring replace NODE"]),
     ("a lost majority with tokens", "shards-unavailable", &["NODE is down", "even stale reads", "local.token"]),
@@ -183,6 +188,15 @@ pub(crate) async fn check_named(observer: &Node, failure: &str, failed: Option<&
 /// Waits until [`check_named`] passes.
 pub(crate) async fn until_named(observer: &Node, failure: &str, failed: Option<&Node>) {
     eventually(failure, HEAL, async || check_named(observer, failure, failed).await).await;
+}
+
+/// Waits until `observer` no longer has the finding of a failure.
+pub(crate) async fn until_gone(observer: &Node, failure: &str) {
+    eventually(&format!("{failure} ends"), HEAL, async || {
+        let text = observer.http().get("/cluster/diagnosis").await.is(200).text();
+        if text.contains(kind_of(failure)) { Err(text) } else { Ok(()) }
+    })
+    .await;
 }
 
 /// Waits until a node lists an event of this kind with these words, and returns the newest such event.

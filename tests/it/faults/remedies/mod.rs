@@ -17,6 +17,8 @@ fn each_failure_of_the_table_has_a_test_of_its_remedy() {
         include_str!("directories.rs"),
         include_str!("machines.rs"),
         include_str!("nodes.rs"),
+        include_str!("../lost_backups.rs"),
+        include_str!("../../etcd/certificates.rs"),
     ]
     .concat();
     let missing: Vec<_> = failures().filter(|name| !tests.contains(&format!("{name:?}"))).collect();
