@@ -110,6 +110,46 @@ groups:
           summary: "The scheduled backup of {{ $labels.job }} is overdue, or its schedule is paused."
           runbook: Run `quoring status`, which has the age of the last good backup, and the command that takes the next.
 
+      # The ranges of 15m bridge a change of the leader. `backup schedule --now` ends "overdue" for a while even if its
+      # backup fails, so the second part keeps the alert until a backup succeeds.
+      - alert: QuoringBackupLongOverdue
+        expr: |
+          max by (job) (max_over_time(quoring_backup_overdue[15m])) > 0
+          or (
+            max by (job) (max_over_time(quoring_backup_failed[15m])) > 0
+            and max by (job) (max_over_time(quoring_backup_overdue[2d])) > 0
+            and time() - max by (job) (max_over_time(quoring_backup_last_success_timestamp_seconds[15m])) > 3600
+          )
+        for: 24h
+        labels: {severity: critical}
+        annotations:
+          summary: "The scheduled backups of {{ $labels.job }} have been overdue, failing or paused for a day."
+          runbook: Run `quoring status`, which has the cause. See docs/operations/backup.md#when-a-scheduled-backup-fails.
+
+      - alert: QuoringBackupsLost
+        expr: max by (job) (quoring_backups_lost) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} of the kept backups of {{ $labels.job }} cannot be restored."
+          runbook: Run `quoring backup list DEST`, and stop what deletes the files. See docs/operations/backup.md#what-can-be-restored.
+
+      - alert: QuoringBackupKeyChanged
+        expr: max by (job) (quoring_backup_key_changed) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup key of {{ $labels.job }} has changed, and does not open the earlier backups."
+          runbook: Find the old key, and put it back or store it safely. See docs/operations/backup.md#what-can-be-restored.
+
+      - alert: QuoringBackupsForeign
+        expr: max by (job) (quoring_backups_foreign) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Another cluster with the id of {{ $labels.job }} has written {{ $value }} backups to its destination."
+          runbook: Give the copy of this cluster's disks another destination. See docs/operations/backup.md#what-can-be-restored.
+
   - name: quoring-raft
     rules:
       - alert: QuoringSlowCommits
@@ -149,7 +189,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A shard on {{ $labels.instance }} may evict idempotency records early, so a late retry could be applied twice."
+          summary: "A shard on {{ $labels.instance }} may evict idempotency records early, so a late retry could get 504, or be applied twice if it has no Quoring-Birth."
           runbook: Keep retries within quoring_idempotency_oldest_seconds, and split the shard with the most writes in GET /cluster.
 
   - name: quoring-watches
@@ -200,6 +240,22 @@ groups:
         annotations:
           summary: "The keyspace {{ $labels.keyspace }} of {{ $labels.job }} refuses its clients, as its restore has not ended."
           runbook: Repeat the `quoring restore` command, unless it still runs.
+
+      - alert: QuoringKeyspaceUnconfirmed
+        expr: max by (job) (quoring_unconfirmed_keyspaces) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} client certificates of {{ $labels.job }} have opened keyspaces of their own, which share no keys or locks."
+          runbook: Run `quoring status`, which names them. Assign or confirm each, as in docs/guide/kubernetes.md#without-tokens.
+
+      - alert: QuoringClientCertificateExpiring
+        expr: max by (job) (quoring_client_certificates_expiring) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of an etcd client of {{ $labels.job }} expires within 14 days."
+          runbook: Run `quoring status`, which names the client. Renew its certificate, as with `quoring keyspace create NAME --renew`, and restart it.
 
   - name: quoring-disk
     rules:

@@ -36,6 +36,8 @@ class Runbooks(unittest.TestCase):
         for number in 1, 2, 3:
             cls.machines.boot(number)
         cls.machines.run(WORKSTATION, "cd; touch variables; cp /dist/*.deb .; dpkg --install *.deb")
+        # An operator's account cannot read the backups, although root could.
+        cls.machines.run(WORKSTATION, "umount /mnt/backups")
         cls.follow("production.md")
         cls.shell("/opt/prometheus --config.file prometheus/prometheus.yml &>prometheus.log &")
 
@@ -104,7 +106,10 @@ class Runbooks(unittest.TestCase):
             return json.loads(self.shell(f"curl -fsS '127.0.0.1:9090/api/v1/{path}'"))["data"]
 
         eventually(lambda: self.assertEqual(len(ask("query?query=quoring_ready==1")["result"]), 3))
-        self.assertTrue(any("Backup" in rule["name"] for group in ask("rules")["groups"] for rule in group["rules"]))
+        rules = {rule["name"]: rule for group in ask("rules")["groups"] for rule in group["rules"]}
+        self.assertEqual(rules["QuoringBackupLongOverdue"]["labels"]["severity"], "critical")
+        for number in 1, 2, 3:
+            self.assertIn(f"https://10.0.0.{number}:8080/metrics/targets", ask("status/config")["yaml"])
 
     def test_3_the_ca_is_rotated(self):
         self.shell("cp tls/ca.pem first-ca.pem")

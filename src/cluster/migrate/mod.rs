@@ -1,5 +1,5 @@
 //! Reads the directories of a cluster from before cluster version 1, and writes their data as a backup
-//! (docs/operations/upgrading.md, decision 32). The only readers of these formats are in `formats`.
+//! (docs/operations/upgrading-previews.md, decision 32). The only readers of these formats are in `formats`.
 //!
 //! The directories are never written to: `stores` opens copies of them.
 //!
