@@ -29,7 +29,7 @@ const FAILURES: &[(&str, &str, &[&str])] = &[
     ("ReplicaLagging", "replica-lagging", &["NODE lag by up to"]),
     ("LeadersFlapping", "leaders-flapping", &["keep changing their leaders", "quoring events"]),
     ("SnapshotsFailing", "snapshots-failing", &["to send a snapshot"]),
-    ("IdempotencyRecordsFull", "idempotency-records-full", &["a late retry may be applied again", "quoring split 1"]),
+    ("IdempotencyRecordsFull", "idempotency-records-full", &["a late retry may get 504", "quoring split 1"]),
     ("WatchersReset", "watchers-reset", &["NODE missed changes and were reset"]),
     ("WatchLimitNear", "watch-limit-near", &["of its limit on watched tables"]),
     ("KeyspaceNearlyFull", "keyspace-nearly-full", &["default is nearly full", "KiB of", "revision 0 to 2"]),
