@@ -1,4 +1,4 @@
-"""Compares the puts and gets of builds, side by side: python3 benches/builds.py FIRST OTHER…
+"""Compares the rates of builds, side by side: python3 benches/builds.py FIRST OTHER…
 
 Each binary runs three nodes with three shards, and the clusters take turns in alternating order. The first binary sends
 all loads, so that only the servers differ. Unlike `cargo bench`, this needs no further build.
@@ -27,7 +27,7 @@ def turn(sender: Path, ports: list[int], pids: list[int], request: str, millis: 
     """Returns the requests per second, and the CPU time of all nodes per request in µs."""
     with tempfile.TemporaryDirectory() as directory:
         result, before = Path(directory, "result.json"), sum(map(processor_seconds, pids))
-        load(sender, ports, request, f"--duration={millis}ms", "--warmup=0s", f"--json={result}")
+        load(sender, ports, *request.split(), f"--duration={millis}ms", "--warmup=0s", f"--json={result}")
         run = json.loads(result.read_text())["run"]
     if run["failed"]:
         raise SystemExit(f"{run['failed']} requests have failed")
@@ -40,6 +40,8 @@ def main() -> None:
     parser.add_argument("binaries", nargs="+", type=Path)
     parser.add_argument("--turns", type=int, default=15)
     parser.add_argument("--millis", type=int, default=1500, help="the length of a turn")
+    # The gets come first: after the puts, a faster build would have more data to search.
+    parser.add_argument("--loads", nargs="+", default=["get", "put"], help="such as 'txn --client=rust'")
     args = parser.parse_args()
     sender, clusters = args.binaries[0], []
     with contextlib.ExitStack() as stack:
@@ -47,8 +49,7 @@ def main() -> None:
             ports = free_ports()
             clusters.append((ports, stack.enter_context(cluster(binary, SHARDS, ports))))
             load(sender, ports, "--load")
-        # The gets come first: after the puts, a faster build would have more data to search.
-        for request in "get", "put":
+        for request in args.loads:
             results: list[list[tuple[float, float]]] = [[] for _ in clusters]
             for number in range(args.turns):
                 for index in sorted(range(len(clusters)), reverse=number % 2 == 1):
@@ -57,7 +58,7 @@ def main() -> None:
                 rate, cost = map(statistics.median, zip(*turns, strict=True))
                 ratios = [own[0] / first[0] for own, first in zip(turns, results[0], strict=True)]
                 ratio = f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
-                print(f"{binary}: {rate:,.0f} {request}s/s, {cost:.0f} µs of CPU each, ratio {ratio}", flush=True)
+                print(f"{binary}, {request}: {rate:,.0f}/s, {cost:.0f} µs of CPU each, ratio {ratio}", flush=True)
 
 
 if __name__ == "__main__":
