@@ -3,7 +3,7 @@
 pub(super) mod obstacles;
 pub(super) mod review;
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use clap::{Args, Subcommand};
 use quoring_api::{
@@ -136,7 +136,12 @@ impl Operations {
 /// Returns the number of shards that have a replica on a worker, or are still moving one off it.
 pub(super) fn held_shards(cluster: &Cluster, id: &WorkerId) -> usize {
     let planned = cluster.workers.iter().find(|worker| worker.id == *id).map_or(0, |worker| worker.holds);
-    planned as usize + cluster.moves.iter().filter(|shard| shard.removing.contains(id)).count()
+    let moving = cluster.moves.iter().filter(|it| it.removing.contains(id)).map(|it| it.shard);
+    // The moves omit a shard that has no leader, as while this very worker hands it over.
+    let voting = cluster.shards.iter().filter(|shard| {
+        !shard.replicas.contains(id) && shard.voters.as_ref().is_some_and(|voters| voters.contains(id))
+    });
+    planned as usize + BTreeSet::from_iter(moving.chain(voting.map(|shard| shard.id))).len()
 }
 
 /// Waits until no shard has a replica on a draining worker.
