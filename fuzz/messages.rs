@@ -14,6 +14,7 @@ use raft_store::{
 
 use super::{
     entry,
+    forms::Form,
     types::{AppendRequest, AppendResult, Entry, LogId, Vote, VoteRequest, VoteResponse},
     wire::{self, Answer, Gap, LeaderDownHint},
 };
@@ -30,11 +31,11 @@ pub(crate) const TARGET: Target =
 
 const PARSERS: &[Parser] = &[
     (append, append_seeds),
-    message::<Answer<AppendResult>>(),
-    message::<(VoteRequest, LeaderDownHint)>(),
-    message::<Answer<VoteResponse>>(),
-    message::<TransferLeaderRequest<TypeConfig>>(),
-    message::<SnapshotContents>(),
+    message::<<Answer<AppendResult> as Form>::Sent>(),
+    message::<<(VoteRequest, LeaderDownHint) as Form>::Sent>(),
+    message::<<Answer<VoteResponse> as Form>::Sent>(),
+    message::<<TransferLeaderRequest<TypeConfig> as Form>::Sent>(),
+    message::<<SnapshotContents as Form>::Sent>(),
     (forwarded, codec::samples::<([u8; 4], GroupId, shard::ShardQuery<Query>)>),
     (result, codec::samples::<Result<u8, Error>>),
     message::<Reply>(),

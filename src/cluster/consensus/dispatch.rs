@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quoring_api::ids::GroupId;
-use serde::Serialize;
 use tokio::time::Instant;
 
 use super::{
+    forms::Form,
     group::Group,
     host::Host,
     leadership_check,
@@ -144,7 +144,7 @@ impl Host {
 }
 
 /// Responds once the answer is there.
-fn respond<T: Serialize>(reply: Reply, answer: impl Future<Output = Answer<T>> + Send + 'static) {
+fn respond<T: Form>(reply: Reply, answer: impl Future<Output = Answer<T>> + Send + 'static) {
     tokio::spawn(async move { reply.send(wire::answer(&answer.await)) });
 }
 

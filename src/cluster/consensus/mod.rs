@@ -11,6 +11,7 @@ pub mod copies;
 mod dispatch;
 mod election;
 pub mod entry;
+mod forms;
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "../../../fuzz/messages.rs"]
 pub(crate) mod fuzz;

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::{
+    forms::{Form, form},
     host::Host,
     snapshot::served_states::SERVED_STATE_IDLE,
     wire::{self, Answer, method},
@@ -46,6 +47,8 @@ pub enum StateReport {
     /// The group does not run on that node, or has applied nothing yet.
     NotHosted,
 }
+
+form!(StateReport);
 
 /// The id of an opened state, and its contents.
 pub(super) type OpenedState = (u64, SnapshotContents);
@@ -231,7 +234,7 @@ impl Host {
         }
     }
 
-    async fn call_for_state<T: serde::de::DeserializeOwned>(
+    async fn call_for_state<T: Form>(
         &self,
         peer: &Peer,
         class: ConnectionClass,

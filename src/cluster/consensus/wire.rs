@@ -1,14 +1,17 @@
 //! Encoding of Raft messages. Entries keep the format that the log has on disk; everything else is small and
-//! encoded with postcard.
+//! encoded with postcard, in its [form](super::forms).
 
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use openraft::EntryPayload;
 use quoring_api::ids::{GroupId, NodeId};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
-use super::types::{AppendRequest, LogId, Vote};
+use super::{
+    forms::Form,
+    types::{AppendRequest, LogId, Vote},
+};
 
 /// Method numbers of calls between members. The body starts with the group's id.
 pub(super) mod method {
@@ -82,20 +85,21 @@ pub(super) fn group(body: &mut Bytes) -> Result<GroupId, Malformed> {
 }
 
 /// Encodes a message of a group with postcard, after the group's id.
-pub(super) fn message<T: Serialize>(group: GroupId, message: &T) -> Bytes {
+pub(super) fn message<T: Form>(group: GroupId, message: &T) -> Bytes {
     let mut out = group.0.to_le_bytes().to_vec();
-    out = postcard::to_extend(message, out).expect("these types serialize and memory does not fail");
+    out =
+        postcard::to_extend(&message.to_sent(), out).expect("these types serialize and memory does not fail");
     out.into()
 }
 
 /// Encodes a response with postcard.
-pub(super) fn answer<T: Serialize>(answer: &Answer<T>) -> Bytes {
-    postcard::to_stdvec(answer).expect("these types serialize and memory does not fail").into()
+pub(super) fn answer<T: Form>(answer: &Answer<T>) -> Bytes {
+    postcard::to_stdvec(&answer.to_sent()).expect("these types serialize and memory does not fail").into()
 }
 
 /// Decodes what [`message`] (after the group's id) or [`answer`] encoded.
-pub(super) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Malformed> {
-    postcard::from_bytes(body).map_err(|_| Malformed)
+pub(super) fn read<T: Form>(body: &[u8]) -> Result<T, Malformed> {
+    postcard::from_bytes(body).ok().and_then(T::from_sent).ok_or(Malformed)
 }
 
 /// Encodes an append: the group, its session (0: none), the replicated index, and the request.
@@ -108,7 +112,7 @@ pub(super) fn append(group: GroupId, session: u64, replicated_index: u64, reques
     out.put_u64_le(group.0);
     out.put_u64_le(session);
     out.put_u64_le(replicated_index);
-    let head = (&request.vote, &request.prev_log_id, &request.leader_commit);
+    let head = (request.vote, request.prev_log_id, request.leader_commit).to_sent();
     put_sized(&mut out, |out| {
         *out = postcard::to_extend(&head, std::mem::take(out))
             .expect("these types serialize and memory does not fail");
@@ -198,8 +202,7 @@ pub(super) type LeaderDownHint = Option<NodeId>;
 
 #[cfg(test)]
 mod tests {
-    //! The encoded bytes of Raft messages, including openraft's own types: an openraft upgrade must not
-    //! change them unnoticed.
+    //! These are the bytes that the release 0.3.0 sends.
 
     use openraft::{
         EntryPayload,
@@ -209,13 +212,18 @@ mod tests {
 
     use super::*;
     use crate::{
+        cluster::consensus::forms::check_message,
         cluster::consensus::types::{
             AppendResponse, AppendResult, Entry, SnapshotResponse, VoteRequest, VoteResponse,
         },
-        fixed_bytes::{check, check_message, check_variants, parse},
+        fixed_bytes::{check, parse},
     };
 
     const GROUP: GroupId = GroupId(0x0102_0304_0506_0708);
+
+    fn check_variants<T: Form + PartialEq + std::fmt::Debug>(rows: &[(T, &str)]) {
+        rows.iter().for_each(|(value, text)| check_message(value, text));
+    }
 
     fn id(index: u64) -> LogId {
         LogId::new(leader_vote(300, 2).leader_id, index)
@@ -287,7 +295,7 @@ mod tests {
         let request = VoteRequest { vote, last_log_id: Some(id(4)), leadership_transfer: true };
         let gone: LeaderDownHint = Some(NodeId(7));
         let text = "ac02 02 00 | 01 ac02 02 04 | 01 | 01 07";
-        check(&message(GROUP, &(&request, gone)), &format!("0807060504030201 | {text}"));
+        check(&message(GROUP, &(request.clone(), gone)), &format!("0807060504030201 | {text}"));
         check_message(&(request, gone), text);
         let response = VoteResponse::new(vote, Some(id(4)), true);
         check_message(&Answer::Ok(response), "00 | ac02 02 00 | 01 | 01 ac02 02 04");

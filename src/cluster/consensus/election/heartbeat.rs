@@ -95,7 +95,8 @@ impl Heartbeats {
             self.detector.lock().track_process(to, conn.process());
             conn.call(method::HEARTBEAT, body.into())?.answer(deadline).await
         };
-        let response = ask.await.ok().and_then(|answer| wire::read::<HeartbeatResponse>(&answer).ok());
+        let response =
+            ask.await.ok().and_then(|answer| postcard::from_bytes::<HeartbeatResponse>(&answer).ok());
         self.detector.lock().handle_response(to, sent, response.as_ref().map(|(version, ..)| *version));
         let Some((_, unconfirmed, is_disk_full)) = response else { return Vec::new() };
         self.full_disks.record(to, is_disk_full, Instant::now());

@@ -23,7 +23,6 @@ use raft_store::{
     SnapshotData,
     types::{Node, TypeConfig},
 };
-use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::{
@@ -34,6 +33,7 @@ use super::{
 use crate::{
     cluster::{
         consensus::{
+            forms::Form,
             snapshot::{throttle::SnapshotThrottle, transfer},
             types::{
                 AppendRequest, AppendResponse, AppendResult, RpcError, Snapshot, SnapshotResponse, Vote,
@@ -107,7 +107,7 @@ impl Sender {
         Ok(())
     }
 
-    async fn ask<T: DeserializeOwned>(&self, method: u8, body: Bytes) -> Result<T, RpcError> {
+    async fn ask<T: Form>(&self, method: u8, body: Bytes) -> Result<T, RpcError> {
         let deadline = Instant::now() + CONTROL_TIMEOUT;
         open(self.links.call(&self.to, ConnectionClass::Control, method, body, deadline).await)
     }

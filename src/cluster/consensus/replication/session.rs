@@ -6,7 +6,6 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::errors::{NetworkError, Unreachable};
 use quoring_api::ids::GroupId;
-use serde::de::DeserializeOwned;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::{
@@ -16,6 +15,7 @@ use super::{
 };
 use crate::cluster::{
     consensus::{
+        forms::Form,
         group::CAUGHT_UP_ENTRIES,
         types::{AppendRequest, AppendResult, LogId, RpcError, Vote},
         wire::{self, Answer, Gap, method},
@@ -268,7 +268,7 @@ pub(super) fn rpc_error(error: &CallError) -> RpcError {
     }
 }
 
-pub(super) fn open<T: DeserializeOwned>(answer: Result<Bytes, CallError>) -> Result<T, RpcError> {
+pub(super) fn open<T: Form>(answer: Result<Bytes, CallError>) -> Result<T, RpcError> {
     let body = answer.map_err(|error| rpc_error(&error))?;
     match wire::read::<Answer<T>>(&body) {
         Ok(Ok(value)) => Ok(value),

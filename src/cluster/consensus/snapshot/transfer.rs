@@ -19,13 +19,13 @@ use raft_store::{
     Chunk, SnapshotContents, SnapshotData, SnapshotPosition, SnapshotSink, SnapshotSource, StagedSnapshot,
     Store, StoreError, types::TypeConfig,
 };
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
 use super::{misfits::Misfits, retention::RetentionGuard, throttle::SnapshotThrottle};
 use crate::{
     cluster::{
         consensus::{
+            forms::Form,
             room,
             types::{Raft, Snapshot, SnapshotResponse, Vote},
             wire::{self, Answer, method},
@@ -59,11 +59,7 @@ const INCOMING_SNAPSHOT_IDLE: Duration = Duration::from_secs(120);
 const NO_SPACE_FOR_SNAPSHOT: &str = "this node's disk has no space for it";
 
 /// The first message of a transfer: the id of the sender's snapshot, and its contents.
-#[derive(Debug, Serialize, Deserialize)]
-struct Begin {
-    source: u64,
-    contents: SnapshotContents,
-}
+type Begin = (u64, SnapshotContents);
 
 /// Where the receiver wants the next chunk to begin: its number and the last key received.
 type ResumePosition = (u64, Option<Bytes>);
@@ -118,7 +114,7 @@ struct Transfer<'a> {
 
 impl Transfer<'_> {
     async fn run(&self, vote: Vote) -> Result<SnapshotResponse, TransferError> {
-        let begin = Begin { source: self.source.id(), contents: self.source.contents().clone() };
+        let begin: Begin = (self.source.id(), self.source.contents().clone());
         let body = wire::message(self.group, &begin);
         let (seq, after): ResumePosition = self.ask(method::SNAPSHOT_BEGIN, body, CHUNK_TIMEOUT).await?;
         let mut position = SnapshotPosition { seq, after };
@@ -146,12 +142,7 @@ impl Transfer<'_> {
         self.ask(method::SNAPSHOT_END, body, INSTALL_TIMEOUT).await
     }
 
-    async fn ask<T: serde::de::DeserializeOwned>(
-        &self,
-        method: u8,
-        body: Bytes,
-        time: Duration,
-    ) -> Result<T, TransferError> {
+    async fn ask<T: Form>(&self, method: u8, body: Bytes, time: Duration) -> Result<T, TransferError> {
         // On a slow link a chunk may take longer than `time`, and is not abandoned while it makes progress.
         let call =
             self.links.start_call(self.to, ConnectionClass::Bulk, method, body, Instant::now() + time).await;
@@ -253,11 +244,11 @@ impl IncomingSnapshots {
 
     /// Begins a transfer, or resumes the one that was interrupted.
     pub(crate) fn begin(&self, key: TransferKey, body: &[u8]) -> Answer<ResumePosition> {
-        let begin: Begin = wire::read(body)?;
+        let (source, contents): Begin = wire::read(body)?;
         let meter = self.meter(key.0)?;
         let mut current = self.current.lock();
         if let Some(incoming) = current.get(&key)
-            && incoming.source == begin.source
+            && incoming.source == source
             && let Ok(sink) = incoming.sink.try_lock()
         {
             return Ok(resume_position(&sink));
@@ -266,11 +257,11 @@ impl IncomingSnapshots {
         if current.len() >= MAX_INCOMING_SNAPSHOTS {
             return Err("this node is already receiving the maximum number of snapshots".into());
         }
-        let forks = begin.contents.forks.iter().map(|fork| GroupId(fork.group)).collect();
-        let sink = self.store.receive_snapshot(key.0.0, begin.contents);
+        let forks = contents.forks.iter().map(|fork| GroupId(fork.group)).collect();
+        let sink = self.store.receive_snapshot(key.0.0, contents);
         let first = resume_position(&sink);
         let incoming = IncomingSnapshot {
-            source: begin.source,
+            source,
             forks,
             sink: tokio::sync::Mutex::new(sink),
             touched: Mutex::new(meter.began),
@@ -370,8 +361,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        cluster::consensus::{rebuild::OpenedState, types::LogId},
-        fixed_bytes::{check, check_message, parse},
+        cluster::consensus::{forms::check_message, rebuild::OpenedState, types::LogId},
+        fixed_bytes::check,
     };
 
     #[test]
@@ -383,13 +374,11 @@ mod tests {
         let meta =
             |index| SnapshotMeta { last_log_id: Some(id(index)), last_membership: last_membership.clone() };
         let contents = SnapshotContents { meta: meta(4), forks: vec![Fork { group: 5, meta: meta(3) }] };
-        let begin = Begin { source: 300, contents };
-        // openraft ends each meta with an empty string, in the place of a field of version 0.9.
+        let begin: Begin = (300, contents);
         let members = "01 ac02 02 01 | 01 | 01 01 | 01 | 01 03 'a:1' 10 51*16 | 00";
         let text = format!("ac02 | 01 ac02 02 04 | {members} | 01 | 05 | 01 ac02 02 03 | {members}");
         check(&wire::message(GroupId(7), &begin), &format!("07 00*7 | {text}"));
-        assert_eq!(wire::read::<Begin>(&parse(&text)).unwrap().contents, begin.contents);
-        check_message::<OpenedState>(&(300, begin.contents), &text);
+        check_message::<OpenedState>(&begin, &text);
 
         check_message::<ResumePosition>(&(300, Some(Bytes::from_static(b"key"))), "ac02 | 01 03 'key'");
         check_message::<(Vote, u64)>(&(leader_vote(300, 2), 7), "ac02 02 01 | 07");
