@@ -92,8 +92,12 @@ impl RaftLogReader<TypeConfig> for RaftLog {
         Ok(self.entries(start, end, false).await?)
     }
 
+    /// Returns nothing if the first entry is purged. openraft may purge while a stream that it has given up
+    /// still reads, and that stream would send the later entries as if they began at `start`.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        Ok(self.entries(start, end, true).await?)
+        let entries = self.entries(start, end, true).await?;
+        let has_start = entries.first().is_some_and(|first| first.log_id.index == start);
+        Ok(if has_start { entries } else { Vec::new() })
     }
 
     /// Reads in bounded steps, so that replaying a long log does not hold it in memory.

@@ -5,6 +5,8 @@
 //! to any node (a learner is a node that receives entries without being a voter), and are deposed or
 //! restarted at any time. A replica that leaders have removed is wiped, and begins again with an empty log.
 //!
+//! A second, smaller model lets a leader take the move back from the joint voters.
+//!
 //! **In the code.** `Stand`, `Vote`: `consensus/election/votes.rs`. `Send`, `Append`: openraft,
 //! `consensus/replication/receiver.rs`. `Note`: `node/worker/wipe.rs` → `wipe_replicas` and the router's
 //! `needs_replica`. `Wipe`: `consensus/host.rs` → `wipe`, `raft-store/src/log/` → `drop_group`. The
@@ -47,6 +49,15 @@ enum Rule {
     FloorButStands,
     /// The same, but only until its log has an entry.
     FloorOnlyWhileEmpty,
+}
+
+/// Whether a leader may return from the first joint voters to the old ones.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TakeBack {
+    Never,
+    AtOnce,
+    /// Every change waits for a committed entry of its leader (`consensus/membership.rs`).
+    AfterBarrier,
 }
 
 /// A vote's term and node in one number that keeps their order: 4 times the term, plus the node.
@@ -138,6 +149,7 @@ enum Step {
 /// wipes.
 struct Members {
     rule: Rule,
+    take_back: TakeBack,
     terms: u8,
     stand: u8,
     length: usize,
@@ -222,8 +234,13 @@ impl Members {
             if node.log.entries[..node.log.len as usize].last().is_none_or(|last| last.1 != WRITE) {
                 kinds.push(WRITE);
             }
-            if is_settled && (kind as usize) + 1 < VOTERS.len() {
+            let has_committed = state.committed.entries.iter().any(|entry| entry.0 == node.vote);
+            let may_change = is_settled && (has_committed || self.take_back != TakeBack::AfterBarrier);
+            if may_change && (kind as usize) + 1 < VOTERS.len() {
                 kinds.push(kind + 1);
+            }
+            if may_change && kind == 1 && self.take_back != TakeBack::Never {
+                kinds.push(4);
             }
             for kind in kinds {
                 let mut next = state.clone();
@@ -349,9 +366,10 @@ const LIMIT: usize = 500_000;
 /// Nodes that may campaign beside C, which leads already.
 const A: u8 = 1;
 const B: u8 = 2;
+const C: u8 = 4;
 
 fn run(rule: Rule, stand: u8, length: usize) -> Outcome {
-    explore(&Members { rule, terms: 2, stand, length, wipes: 1 }, LIMIT)
+    explore(&Members { rule, take_back: TakeBack::Never, terms: 2, stand, length, wipes: 1 }, LIMIT)
 }
 
 #[test]
@@ -372,4 +390,13 @@ fn floor_that_ends_with_the_first_entry_is_not_enough() {
 #[test]
 fn a_replica_below_its_floor_may_not_stand() {
     run(Rule::FloorButStands, B, LENGTH).breaks("floor, but stands", INCOMPLETE);
+}
+
+#[test]
+fn a_move_may_be_taken_back_only_after_the_barrier() {
+    let run = |take_back| {
+        explore(&Members { rule: Rule::Floor, take_back, terms: 2, stand: A | C, length: 4, wipes: 0 }, LIMIT)
+    };
+    run(TakeBack::AtOnce).breaks("no barrier", INCOMPLETE);
+    run(TakeBack::AfterBarrier).is_clean("barrier", 100_000);
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quoring_api::ids::GroupId;
+use raft_store::SnapshotData;
 use tokio::time::Instant;
 
 use super::{
@@ -12,9 +13,8 @@ use super::{
     host::Host,
     leadership_check,
     replication::receiver,
-    snapshot::transfer,
     staleness::READ_INDEX_TIMEOUT,
-    types::AppendRequest,
+    types::{AppendRequest, Snapshot},
     wire::{self, Answer, method},
 };
 use crate::cluster::peer::{Conn, Reply};
@@ -129,8 +129,15 @@ impl Host {
                     _ => {
                         let received = snapshots.end(key, body);
                         tokio::spawn(async move {
-                            let installed =
-                                async { transfer::install(&group.raft, received.await?).await }.await;
+                            let install = async {
+                                let (vote, staged) = received.await?;
+                                let snapshot = Snapshot {
+                                    meta: staged.meta().clone(),
+                                    snapshot: SnapshotData::Staged(staged),
+                                };
+                                receiver::install(&group.raft, &group.follower, vote, snapshot).await
+                            };
+                            let installed = install.await;
                             if installed.is_err() || group.follower.acks.try_ack() {
                                 reply.send(wire::answer(&installed));
                             }

@@ -480,6 +480,11 @@ mod tests {
     }
 
     impl Host {
+        /// Starts a group whose machine has no state.
+        pub(in crate::cluster::consensus) async fn start_idle(&self, me: u64) -> Arc<Group> {
+            self.start_group(GroupId::COORDINATOR, NodeId(me), Box::new(Idle), Box::new(Idle)).await.unwrap()
+        }
+
         /// Returns the host of node 1, which has no peers.
         pub(in crate::cluster) fn alone(options: Options) -> Arc<Self> {
             let store = Store::open(options).unwrap();

@@ -7,12 +7,12 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use openraft::{
-    ChangeMembers, ServerState,
+    ChangeMembers, Precondition, ServerState,
     errors::{ClientWriteError, RaftError},
 };
 use quoring_api::{error::Error, ids::NodeId};
 use quoring_core::quorum::is_majority;
-use raft_store::types::{Node, TypeConfig};
+use raft_store::types::Node;
 use tokio::time::Instant;
 
 use super::{
@@ -73,8 +73,7 @@ impl Group {
         }
         let member = |id: &&NodeId| status.voters.contains(id) || status.learners.contains(id);
         if let Some((id, node)) = wanted.iter().find(|(id, _)| !member(id)) {
-            let added = self.raft.add_learner(id.0, node.clone(), false).await;
-            return changed(added);
+            return self.propose_members(ChangeMembers::AddNodes([(id.0, node.clone())].into())).await;
         }
         let caught_up = |id: &NodeId| {
             // A learner that has never answered has no entries, however short the log is.
@@ -99,12 +98,34 @@ impl Group {
             let voters = target.iter().map(|id| id.0).collect();
             // If this leader is to leave, its successor completes the change.
             *self.proposed_voters.lock() = wanted.contains_key(&self.me).then_some(target);
-            return changed(
-                self.raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), false).await,
-            );
+            return self.propose_members(ChangeMembers::ReplaceAllVoters(voters)).await;
         }
         let unwanted = status.learners.iter().map(|id| id.0).collect();
-        changed(self.raft.change_membership(ChangeMembers::RemoveNodes(unwanted), false).await)
+        self.propose_members(ChangeMembers::RemoveNodes(unwanted)).await
+    }
+
+    /// Proposes a change, but **only in a term in which this leader has committed an entry**. That entry
+    /// reaches a majority of the present voters, who then refuse a candidate with an earlier leader's
+    /// uncommitted change. Our version of openraft lacks this barrier.
+    ///
+    /// For example, the joint voters ABC and ACD are committed. C appends ACD, and is cut off. The new leader
+    /// A takes the move back. Without the barrier, A and B commit ABC and further writes, while C and D
+    /// elect C. With it, D has A's entry first. `tests/models/membership.rs` explores both.
+    async fn propose_members(&self, change: ChangeMembers<u64, Node>) -> Result<MembershipProgress, Error> {
+        let Some(applied) = self.reader.applied() else { return Ok(MembershipProgress::InProgress) };
+        // openraft compares the leader as it appends, so no election can come in between.
+        let barrier = Precondition::CommittedLeaderId { committed_leader_id: applied.leader_id };
+        // A new learner also ends a joint configuration, whose old voters then stay as learners.
+        let retains = matches!(change, ChangeMembers::AddNodes(_));
+        match self.raft.change_membership_if(change, retains, [barrier]).await {
+            Ok(_) | Err(RaftError::APIError(ClientWriteError::PreconditionFailed(_))) => {
+                Ok(MembershipProgress::InProgress)
+            }
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
+                Err(Error::NotLeader { leader: forward.leader_id.map(NodeId) })
+            }
+            Err(error) => Err(Error::Unavailable(error.to_string())),
+        }
     }
 
     /// Returns, once, the voters that this replica has proposed, when they are committed and still current.
@@ -152,17 +173,5 @@ impl Group {
         let answer = self.links.call(&to, ConnectionClass::Control, method::APPEND_ONE, body, deadline).await;
         let answer = answer.ok().and_then(|answer| wire::read::<Answer<AppendResponse>>(&answer).ok());
         matches!(answer, Some(Ok(AppendResponse::Success)))
-    }
-}
-
-fn changed<T>(
-    result: Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>,
-) -> Result<MembershipProgress, Error> {
-    match result {
-        Ok(_) => Ok(MembershipProgress::InProgress),
-        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
-            Err(Error::NotLeader { leader: forward.leader_id.map(NodeId) })
-        }
-        Err(error) => Err(Error::Unavailable(error.to_string())),
     }
 }

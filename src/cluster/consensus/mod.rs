@@ -29,6 +29,8 @@ mod replication;
 mod room;
 pub(crate) mod snapshot;
 mod staleness;
+#[cfg(test)]
+mod tests;
 pub mod types;
 mod wire;
 

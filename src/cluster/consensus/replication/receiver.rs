@@ -1,4 +1,5 @@
-//! The receiving side of replication: takes the appends of leaders, in the order in which they arrive.
+//! The receiving side of replication: takes the appends of leaders, in the order in which they arrive, and
+//! their snapshots.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +20,7 @@ use super::acks::Acks;
 use crate::{
     cluster::{
         consensus::{
-            types::{AppendRequest, AppendResponse, AppendResult, Raft, Vote},
+            types::{AppendRequest, AppendResponse, AppendResult, Raft, Snapshot, SnapshotResponse, Vote},
             wire::{self, Answer},
         },
         peer::{Conn, Reply},
@@ -43,6 +44,8 @@ pub(crate) struct Follower {
     /// The value of `appends` at the last tick.
     appends_at_tick: AtomicU64,
     pub(crate) acks: Acks,
+    /// Held while a snapshot is installed.
+    install_lock: tokio::sync::Mutex<()>,
 }
 
 impl Follower {
@@ -80,16 +83,55 @@ impl Follower {
     }
 }
 
+/// Passes an append to openraft, unless it is one that only a leader's abandoned stream sends. Our version of
+/// openraft would accept both kinds:
+///
+/// - The stream has read the log during a purge. For example, it sends the entries from 9 on as those that
+///   follow entry 4, which would leave a gap in this log.
+/// - The stream has read the commit index after its node was elected again. With the old vote, that index
+///   would commit an entry here which the leader in between has replaced.
+pub(crate) async fn accept(raft: &Raft, request: AppendRequest) -> Answer<AppendResponse> {
+    let next = request.prev_log_id.map_or(0, |prev| prev.index.saturating_add(1));
+    if request.entries.first().is_some_and(|first| first.log_id.index != next) {
+        return Err("the entries of an append do not follow its previous entry".into());
+    }
+    if request.leader_commit.is_some_and(|commit| commit.leader_id > request.vote.leader_id) {
+        return Err("a message has an entry of a later leader than its sender".into());
+    }
+    raft.append_entries(request).await.map_err(|fatal| fatal.to_string())
+}
+
+/// Installs a snapshot in a replica that runs, after an empty append that names and commits its last entry.
+///
+/// If the log has that entry, the append makes the snapshot needless, and openraft drops it. Our version
+/// would install it, and then forget that the entries after it can be applied. The append also waits for the
+/// commands that openraft has postponed, behind which it would apply entries that the snapshot has purged.
+/// And it waits for the log's sync, which openraft's answer to a needless snapshot does not.
+///
+/// Conflicting entries below the snapshot's last one stay until the purge. After a crash in between, the
+/// store resets such a log when it opens.
+pub(crate) async fn install(
+    raft: &Raft,
+    follower: &Follower,
+    vote: Vote,
+    snapshot: Snapshot,
+) -> Answer<SnapshotResponse> {
+    let _alone = follower.install_lock.lock().await;
+    let last = snapshot.meta.last_log_id;
+    accept(raft, AppendRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: last }).await?;
+    raft.install_full_snapshot(vote, snapshot).await.map_err(|fatal| fatal.to_string())
+}
+
 /// Passes an append outside of any session to the group, and answers it.
 pub(crate) async fn append_one(raft: &Raft, follower: &Follower, request: AppendRequest, reply: Reply) {
     let vote = request.vote;
     follower.record_arrival(&vote);
-    let result = raft.append_entries(request).await;
+    let result = accept(raft, request).await;
     if result.as_ref().is_ok_and(AppendResponse::is_success) {
         follower.record_append(&vote);
     }
     if result.is_err() || follower.acks.try_ack() {
-        reply.send(wire::answer(&result.map_err(|fatal| fatal.to_string())));
+        reply.send(wire::answer(&result));
     }
 }
 
@@ -150,7 +192,7 @@ async fn append(raft: Raft, follower: Arc<Follower>, request: AppendRequest) -> 
     let (prev, vote) = (request.prev_log_id, request.vote);
     follower.record_arrival(&vote);
     let last = request.entries.last().map_or(prev, |entry| Some(entry.log_id));
-    let response = raft.append_entries(request).await.map_err(|fatal| fatal.to_string())?;
+    let response = accept(&raft, request).await?;
     let result = response.into_stream_result(prev, last);
     if result.is_ok() {
         follower.record_append(&vote);

@@ -27,7 +27,7 @@ use crate::{
         consensus::{
             forms::Form,
             room,
-            types::{Raft, Snapshot, SnapshotResponse, Vote},
+            types::{Snapshot, SnapshotResponse, Vote},
             wire::{self, Answer, method},
         },
         peer::{CallError, ConnectionClass, Links, Peer},
@@ -341,12 +341,6 @@ async fn stage(incoming: Option<Arc<IncomingSnapshot>>, body: Bytes) -> Answer<(
         incoming.filter(|incoming| incoming.source == source).ok_or("the snapshot is incomplete")?;
     let incoming = Arc::into_inner(incoming).ok_or("a chunk of the snapshot is still being written")?;
     Ok((vote, incoming.sink.into_inner().finish().await.map_err(|error| error.to_string())?))
-}
-
-/// Installs a snapshot in a replica that runs.
-pub(crate) async fn install(raft: &Raft, (vote, staged): (Vote, StagedSnapshot)) -> Answer<SnapshotResponse> {
-    let snapshot = Snapshot { meta: staged.meta().clone(), snapshot: SnapshotData::Staged(staged) };
-    raft.install_full_snapshot(vote, snapshot).await.map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
