@@ -57,9 +57,12 @@ pub(super) struct Session {
     unanswered: VecDeque<Unanswered>,
     /// Append timeout; checks the oldest unanswered append when it fires.
     late: Pin<Box<Sleep>>,
-    /// The newest log id that the member has confirmed. An append without entries after a later log id is a
+    /// The newest log id that the member has confirmed. Until there is one, an append without entries is a
     /// probe for where the logs diverge, not a commit notice.
     matched: Option<LogId>,
+    /// The newest log id that was sent. A notice may follow it before the member has answered, because the
+    /// session is ordered and ends at a rejection. After `matched`, a notice could commit no later entry.
+    sent_last: Option<LogId>,
     /// The leader's vote.
     vote: Vote,
     /// The last committed log id, as far as openraft has announced it.
@@ -95,6 +98,7 @@ impl Session {
             unanswered: VecDeque::new(),
             late: Box::pin(sleep_until(now + APPEND_TIMEOUT)),
             matched: None,
+            sent_last: None,
             vote,
             committed: None,
             sent_commit: None,
@@ -175,9 +179,8 @@ impl Session {
         let Append { mut request, gaps } = append;
         self.vote = request.vote;
         self.committed = self.committed.max(request.leader_commit);
-        let is_notice = request.entries.is_empty()
-            && request.prev_log_id.is_some()
-            && request.prev_log_id <= self.matched;
+        let is_notice =
+            request.entries.is_empty() && self.matched.is_some() && request.prev_log_id <= self.sent_last;
         if is_notice {
             return self.set_due();
         }
@@ -185,7 +188,6 @@ impl Session {
         if !request.entries.is_empty() {
             self.pace.record(now);
         }
-        // The later notice will follow a log id that the member is known to have.
         if self.matched.is_some() && now - self.sent_commit_at < self.pace.delay() {
             request.leader_commit = self.sent_commit;
             if self.sent_commit < self.committed {
@@ -213,7 +215,7 @@ impl Session {
         }
         let notice = AppendRequest {
             vote: self.vote,
-            prev_log_id: self.matched,
+            prev_log_id: self.sent_last,
             entries: Vec::new(),
             leader_commit: self.committed,
         };
@@ -222,6 +224,8 @@ impl Session {
 
     fn send(&mut self, request: &AppendRequest, gaps: &[Gap]) {
         let sent_at = Instant::now();
+        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        self.sent_last = self.sent_last.max(last);
         self.group_sent_commit.raise(request.leader_commit.as_ref());
         if self.sent_commit < request.leader_commit {
             self.sent_commit = request.leader_commit;
@@ -398,6 +402,23 @@ mod tests {
         // A separate notice is sent once it is due, after an entry that the member has.
         assert_eq!(leader.next().await, (0, id(2)));
         assert!(asked.elapsed() >= MIN_DELAY - MS && asked.elapsed() <= MIN_DELAY + MS);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_notice_is_delayed_although_the_member_has_not_answered_yet() {
+        let mut leader = Leader::new();
+        leader.ask(0, 1, 0);
+        assert_eq!(leader.answers.recv().await, Some(id(1)));
+        // A faster member commits each entry before this one has answered.
+        for prev in 1..4 {
+            leader.ask(prev, 1, prev);
+            leader.ask(prev + 1, 0, prev + 1);
+        }
+        for _ in 0..4 {
+            assert_eq!(leader.next().await.0, 1);
+        }
+        let notice = leader.got.recv().await.unwrap();
+        assert_eq!((notice.prev_log_id, notice.leader_commit), (id(4), id(4)));
     }
 
     #[tokio::test(start_paused = true)]
