@@ -14,7 +14,14 @@ use crate::{
     cluster::{
         consensus::host::Host,
         replica::{ShardReplica, local},
-        router::{Router, Target, across::Shards},
+        router::{
+            Router, Target,
+            across::{
+                Shards,
+                batch::WriteError,
+                txn::{Decision, Participants, Transaction, run_extended},
+            },
+        },
         rpc::shard::{Consistency, Covered, QueryResponse, ShardQuery},
     },
     runtime::read_cell::WithoutLeases as _,
@@ -75,4 +82,12 @@ pub async fn query_covered(
     let request = ShardQuery { consistency, key_range, query, confirmation };
     let (response, covered) = local::answer(host, replica, request, deadline).await?;
     Ok((response.released()?.without_leases(), covered))
+}
+
+pub async fn run<S: Participants>(
+    shards: S,
+    transaction: Transaction,
+    deadline: Instant,
+) -> Result<Decision, WriteError> {
+    Ok(run_extended(shards, transaction.into(), deadline).await?.rows)
 }

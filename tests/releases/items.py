@@ -6,6 +6,8 @@
 Every public item is promised from the next release on, so none may appear by accident. Outside the client and the JSON
 bodies, the second form fails unless added-items.txt lists exactly the new items. With --update it rewrites that file.
 
+An item or a module whose documentation says "not for programs" is not promised, and appears in neither list.
+
 A type is exhaustive if a program can match it or build it by naming all its parts: an enum, or a struct with only
 public fields, that is not #[non_exhaustive]. A further part breaks such a program. The second form therefore fails
 if an exhaustive type of the release has gained a part or is no longer exhaustive, and if a new type is exhaustive.
@@ -46,6 +48,10 @@ def kind_of(item):
     return next(iter(item["inner"].items()))
 
 
+def is_internal(item: dict) -> bool:
+    return "not for programs" in " ".join((item.get("docs") or "").split())
+
+
 def is_generic(generics):
     return any("lifetime" not in parameter["kind"] for parameter in generics["params"])
 
@@ -82,7 +88,7 @@ class Crate:
         return self.index.get(str(number))
 
     def public(self, numbers):
-        return [item for item in map(self.get, numbers) if item["visibility"] == "public"]
+        return [item for item in map(self.get, numbers) if item["visibility"] == "public" and not is_internal(item)]
 
     def walk(self, path, module):
         for item in self.public(module["inner"]["module"]["items"]):
@@ -95,6 +101,8 @@ class Crate:
                 self.add(path, item["name"], item["id"])
 
     def add(self, module, name, number):
+        if is_internal(self.get(number) or {}):
+            return
         self.modules.setdefault(module, set()).add(name)
         path, item = f"{module}::{name}", self.get(number)
         origin = "::".join(self.origins.get(str(number), {}).get("path", [path]))

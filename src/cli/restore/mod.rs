@@ -199,7 +199,7 @@ async fn check_keyspaces(keyspaces: &Keyspaces, target: &Target) -> Result<(), r
             "the keyspace {name:?} was being restored, and stays closed until --keyspace restores it"
         ));
     }
-    let needed = ClusterVersion::OPTIONS;
+    let needed = ClusterVersion::ETCD;
     let versions = target.clone().call(|client| async move { client.versions().await });
     if !keyspaces.statuses.is_empty() && versions.await?.version < needed {
         let why = format!("the backup has etcd keyspaces, so the new cluster needs cluster version {needed}");

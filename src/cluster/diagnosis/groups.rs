@@ -137,7 +137,8 @@ fn one(
 pub(super) fn effect_of_full_disk(nodes: &Nodes<'_>, groups: &[Group], shards: &[GroupId]) -> String {
     let refuses = |Voters { up, down, .. }: &&Voters| {
         let with_room = up.iter().filter(|node| !nodes.is_full(**node)).count();
-        nodes.map.settings.version < ClusterVersion::OPTIONS || !is_majority(with_room, up.len() + down.len())
+        nodes.map.settings.version < ClusterVersion::FULL_DISKS
+            || !is_majority(with_room, up.len() + down.len())
     };
     let affected = groups.iter().map(|group| &group.voters).filter(|voters| shards.contains(&voters.group));
     let lacks_node = affected.clone().filter(refuses).any(|voters| !voters.down.is_empty());

@@ -282,7 +282,7 @@ fn an_abandoned_node_is_never_to_be_started() {
 
 #[test]
 fn a_full_disk_refuses_writes_only_without_a_majority_that_has_room() {
-    let (old, new) = (ClusterVersion(10), ClusterVersion::OPTIONS);
+    let (old, new) = (ClusterVersion(10), ClusterVersion::FULL_DISKS);
     for (version, full, dead, refuses) in
         [(new, 1, None, false), (new, 2, None, true), (new, 1, Some(3), true), (old, 1, None, true)]
     {

@@ -16,7 +16,10 @@ use quoring_api::{
     },
 };
 use quoring_core::{
-    additions::{AddedCommand, AddedProposal, AddedQuery, AnyCommand, AnyProposal},
+    additions::{
+        AddedQuery, AnyCommand, AnyProposal,
+        Extended::{Added, Released},
+    },
     auth::Change,
     config::WithOptions,
     coordinator::{
@@ -39,18 +42,26 @@ pub(super) fn admit_proposal(
     if birth.is_some() && active < ClusterVersion::BIRTHS {
         return Err(Error::Unavailable("the leader has not learnt of the new cluster version yet".into()));
     }
-    admit(proposal.released().map_or_else(AddedProposal::since, of_proposal), active).map(|()| proposal)
+    let since = match &proposal {
+        Released(proposal) => of_proposal(proposal),
+        Added(proposal) => proposal.since(),
+    };
+    admit(since, active).map(|()| proposal)
 }
 
 /// Checks an encoded command of the coordinators.
 pub(crate) fn admit_command(command: &[u8], active: ClusterVersion) -> Result<(), Error> {
     let WithOptions::<AnyCommand> { value: command, options, .. } =
         decode_plain(command).map_err(undecodable)?;
-    admit(command.released().map_or_else(AddedCommand::since, of_command), active)?;
+    let since = match &command {
+        Released(command) => of_command(command),
+        Added(command) => command.since(),
+    };
+    admit(since, active)?;
     let unknown = || Error::Refused("the coordinators' leader does not know one of these settings".into());
     // No version is active before the bootstrap, which names the first one.
-    let version = match command.released() {
-        Ok(Command::Bootstrap { settings, .. }) => settings.version,
+    let version = match &command {
+        Released(Command::Bootstrap { settings, .. }) => settings.version,
         _ => active,
     };
     admit(options.since().ok_or_else(unknown)?, version)

@@ -16,7 +16,10 @@ use quoring_api::{
     names::Detail,
 };
 use quoring_core::{
-    additions::{self, AddedProposal, AddedQuery, AddedResult, AnyProposal, AnyQuery, AnyReading, AnyResult},
+    additions::{
+        self, AddedProposal, AddedQuery, AddedResult, AnyProposal, AnyQuery, AnyReading, AnyResult,
+        Extended::{Added, Released},
+    },
     auth::TokenId,
     ring::map::IndexedMap,
     shard::{
@@ -105,7 +108,7 @@ pub async fn write(
     {
         reply = Some(Box::pin(subscribe(&group, scope, owner, deadline)).await?);
     } else if is_added(&command) && is_step(&command) {
-        check_has_learnt(&group, ClusterVersion::OPTIONS)?;
+        check_has_learnt(&group, ClusterVersion::RANGES)?;
     } else if !group.locks().has_rows() && !is_step(&command) {
         reply = Some(propose(&group, command.clone(), deadline).await?);
     }
@@ -219,12 +222,14 @@ async fn grows(group: &ShardReplica, command: &Bytes) -> Result<bool, Error> {
         };
         let view = ShardView::of(group.reader()).map_err(|error| error.to_string())?;
         let now = group.stamp().unwrap_or(Timestamp(0));
-        let grows = match proposal.into_released() {
-            Ok(Proposal::Command(command)) => shard::growth::grows(&view, group.any_shard(), &command, now),
+        let grows = match proposal {
+            Released(Proposal::Command(command)) => {
+                shard::growth::grows(&view, group.any_shard(), &command, now)
+            }
             // A `Resolve` always passes: its transaction is decided.
-            Ok(Proposal::Step(step)) => shard::txn::grows(&view, group.any_shard(), &step),
-            Ok(other) => Ok(matches!(other, Proposal::Import(..))),
-            Err(added) => added.grows(&view, group.any_shard(), now),
+            Released(Proposal::Step(step)) => shard::txn::grows(&view, group.any_shard(), &step),
+            Released(other) => Ok(matches!(other, Proposal::Import(..))),
+            Added(added) => added.grows(&view, group.any_shard(), now),
         };
         grows.map_err(|fatal| fatal.to_string())
     });
@@ -244,7 +249,7 @@ pub(crate) async fn answer(
     if is_wait {
         let found = Box::pin(wait_for_changes(host, (&group, epoch), (query, key_range), deadline)).await?;
         if let Some(AnyReading { result, version, is_settled, .. }) = found {
-            if let Ok(Query::Changes(changes)) = query.released() {
+            if let Released(Query::Changes(changes)) = query {
                 group.watched_tables().note(&changes.scope.table, None);
             }
             group.holds().pass(deadline).await;
@@ -270,7 +275,7 @@ pub(crate) async fn answer(
             return Err(Error::NotLeader { leader: group.leader() });
         }
         // Every 404 checks whether the table exists, and its response does not state the age of that answer.
-        Consistency::Stale if matches!(query.released(), Ok(Query::HasTable { .. })) => None,
+        Consistency::Stale if matches!(query, Released(Query::HasTable { .. })) => None,
         // Determined before the state is read: the state can only be newer.
         Consistency::Stale => {
             host.refresh_staleness(group.group());
@@ -279,8 +284,9 @@ pub(crate) async fn answer(
     };
     // These are the gateway's own questions, which go to every shard.
     let is_own = matches!(
-        query.released(),
-        Ok(Query::HasTable { .. } | Query::Usage { .. } | Query::Changes(_)) | Err(AddedQuery::Keyspaces)
+        query,
+        Released(Query::HasTable { .. } | Query::Usage { .. } | Query::Changes(_))
+            | Added(AddedQuery::Keyspaces)
     );
     if !is_own && !is_wait {
         group.counters.count_read();
@@ -305,8 +311,8 @@ pub(crate) async fn answer(
         evaluation => evaluation,
     };
     let AnyReading { result, version, is_settled, .. } = evaluation.ok_or(Error::WrongShard { epoch })?;
-    if let (Ok(Query::Changes(changes)), Ok(QueryResult::Changes(ChangeReply::Page(_)))) =
-        (query.released(), result.released())
+    if let (Released(Query::Changes(changes)), Released(QueryResult::Changes(ChangeReply::Page(_)))) =
+        (query, &result)
     {
         group.watched_tables().note(&changes.scope.table, None);
     }
@@ -320,9 +326,9 @@ pub(crate) async fn answer(
 
 /// Returns the scope for whose changes a query waits, and the milliseconds that it keeps for its answer.
 pub(crate) fn awaited(query: &AnyQuery) -> Option<(Cow<'_, Scope>, u32)> {
-    match query.released() {
-        Ok(Query::Changes(changes)) => Some((Cow::Borrowed(&changes.scope), changes.spare_ms?)),
-        Err(AddedQuery::Etcd(etcd::Read { keyspace, question: Question::History(history), .. })) => {
+    match query {
+        Released(Query::Changes(changes)) => Some((Cow::Borrowed(&changes.scope), changes.spare_ms?)),
+        Added(AddedQuery::Etcd(etcd::Read { keyspace, question: Question::History(history), .. })) => {
             Some((Cow::Owned(etcd::scope(keyspace)), history.spare_ms?))
         }
         _ => None,
@@ -331,11 +337,11 @@ pub(crate) fn awaited(query: &AnyQuery) -> Option<(Cow<'_, Scope>, u32)> {
 
 /// Returns whether the answer to a query that waits has news; `None` if it is a refusal.
 fn has_news(reading: &AnyReading) -> Option<bool> {
-    match reading.result.released() {
-        Ok(QueryResult::Changes(ChangeReply::Page(page))) => {
+    match &reading.result {
+        Released(QueryResult::Changes(ChangeReply::Page(page))) => {
             Some(!page.changes.is_empty() || page.reached < reading.version)
         }
-        Err(AddedResult::Etcd(Ok(etcd::Answer::History(page)))) => Some(!page.events.is_empty()),
+        Added(AddedResult::Etcd(Ok(etcd::Answer::History(page)))) => Some(!page.events.is_empty()),
         _ => None,
     }
 }
@@ -350,8 +356,7 @@ async fn wait_for_changes(
     deadline: Instant,
 ) -> Result<Option<AnyReading>, Error> {
     let Some((scope, spare_ms)) = awaited(query) else { return Ok(None) };
-    let key_range =
-        if let Ok(Query::Changes(changes)) = query.released() { changes.key_range } else { key_range };
+    let key_range = if let Released(Query::Changes(changes)) = query { changes.key_range } else { key_range };
     let spare = Duration::from_millis(spare_ms.into());
     let until = deadline.checked_sub(spare).unwrap_or_else(Instant::now);
     loop {
@@ -394,10 +399,10 @@ async fn run_query(
         return run_blocking(host.scan_permit(deadline), read).await;
     }
     // Most queries are a few lookups in memory: handing them to another thread would cost more than that.
-    let is_long = match query.released() {
-        Ok(Query::Names(scan)) => scan.detail == Detail::Count || scan.part.is_some(),
-        Err(AddedQuery::Etcd(read)) => read.question.is_long(),
-        query => matches!(query, Ok(Query::Tables { .. } | Query::Scan(_) | Query::Usage { .. })),
+    let is_long = match query {
+        Released(Query::Names(scan)) => scan.detail == Detail::Count || scan.part.is_some(),
+        Added(AddedQuery::Etcd(read)) => read.question.is_long(),
+        query => matches!(query, Released(Query::Tables { .. } | Query::Scan(_) | Query::Usage { .. })),
     };
     let mut needs_disk = false;
     if !is_long {

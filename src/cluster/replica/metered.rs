@@ -46,7 +46,8 @@ pub(super) struct Metering {
 impl Metering {
     /// Returns `None` for a query that returns no whole row.
     pub(super) fn of(query: &AnyQuery) -> Option<Self> {
-        match query.released().ok()? {
+        let AnyQuery::Released(query) = query else { return None };
+        match query {
             Query::Row { .. } => Some(Self { counts_contents: true, free_bytes: 0 }),
             Query::Names(scan) if scan.detail == Detail::Count => None,
             Query::Scan(_) | Query::Names(_) => {

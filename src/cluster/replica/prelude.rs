@@ -28,19 +28,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quoring_api::{
-    command::{Action, Command, Proposal, Timestamp},
+    command::{Command, Proposal, Timestamp},
     format::ClusterVersion,
-    lease::LEASE_TABLE,
     transaction::Step,
 };
 use quoring_core::{
-    additions::{AddedProposal, AnyProposal},
+    additions::{
+        AddedProposal, AnyProposal,
+        Extended::{Added, Released},
+        facts,
+    },
     coordinator::clock_skew::MAX_CLOCK_SKEW_MS,
     shard::{
         AnyShard, births,
-        consul::Change,
-        etcd,
-        leases::{MAX_DRIFT_MS, MIN_OUTAGE_MS, Pause, REFUND_US_PER_TIMER, Resume, layout::LIFE},
+        leases::{MAX_DRIFT_MS, MIN_OUTAGE_MS, Pause, REFUND_US_PER_TIMER, Resume, timers::grants_lease},
         revision, time,
         view::{Fatal, View},
     },
@@ -333,19 +334,13 @@ impl Prelude {
 
 /// Returns whether a proposal makes a lease or a session.
 pub(super) fn starts_timer(proposal: &AnyProposal<&str, &[u8]>) -> bool {
-    match proposal.released() {
-        Ok(
+    match proposal {
+        Released(
             Proposal::Command(Command { writes, .. })
             | Proposal::Step(Step::Prepare { writes, .. } | Step::Commit { writes, .. }),
-        ) => {
-            let mut ops = writes.iter().flat_map(|write| &write.ops);
-            ops.any(|op| op.table == LEASE_TABLE && matches!(op.action, Action::Put { column: LIFE, .. }))
-        }
-        Err(AddedProposal::Consul(write)) => matches!(write.change, Change::Create(..)),
-        Err(AddedProposal::Etcd(write)) => {
-            matches!(write.change, etcd::Change::Grant { .. } | etcd::Change::FinishRestore { .. })
-        }
-        _ => false,
+        ) => grants_lease(writes),
+        Released(_) => false,
+        Added(proposal) => facts::starts_timer(proposal),
     }
 }
 

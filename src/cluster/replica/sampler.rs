@@ -13,9 +13,12 @@ use quoring_api::{
     transaction::Step,
 };
 use quoring_core::{
-    additions::{AddedProposal, AddedQuery, AnyProposal, AnyQuery},
+    additions::{
+        AnyProposal, AnyQuery,
+        Extended::{Added, Released},
+        facts,
+    },
     coordinator::scaling::Span,
-    shard::{consul, etcd},
 };
 use tokio::{sync::Notify, time::timeout};
 
@@ -47,34 +50,25 @@ impl Sampler {
 
     /// Notes an encoded proposal. A batch counts at its first row, because a cut does it no harm.
     pub(super) fn note_write(&self, partitioner: AnyPartitioner, proposal: &[u8]) {
-        self.note(|| match postcard::from_bytes::<AnyProposal<&str, &[u8]>>(proposal).ok()?.released() {
-            Err(AddedProposal::Consul(write)) => {
-                Some(at(partitioner.position(&consul::row(&write.datacenter))))
+        self.note(|| match postcard::from_bytes::<AnyProposal<&str, &[u8]>>(proposal).ok()? {
+            Added(proposal) => facts::span_of_proposal(&proposal, partitioner),
+            Released(Proposal::Command(command)) => {
+                Some(at(partitioner.position(command.writes.first()?.row)))
             }
-            Err(AddedProposal::Etcd(write)) => Some(at(partitioner.position(&etcd::row(&write.keyspace)))),
-            Err(AddedProposal::Step(step)) if !step.0.is_repeatable() => {
-                Some(step.1.span(&step.0, partitioner))
-            }
-            Ok(Proposal::Command(command)) => Some(at(partitioner.position(command.writes.first()?.row))),
-            Ok(Proposal::Step(step @ (Step::Prepare { .. } | Step::Commit { .. }))) => {
+            Released(Proposal::Step(step @ (Step::Prepare { .. } | Step::Commit { .. }))) => {
                 Some(step.span(|row| partitioner.position(row)))
             }
-            _ => None,
+            Released(_) => None,
         });
     }
 
     /// Notes a query. A list counts at the start of its folder.
     pub(super) fn note_query(&self, partitioner: AnyPartitioner, query: &AnyQuery) {
-        if let Err(AddedQuery::Consul(read)) = query.released() {
-            return self.note(|| Some(at(partitioner.position(&consul::row(&read.datacenter)))));
-        }
-        if let Err(AddedQuery::Etcd(read)) = query.released() {
-            return self.note(|| Some(at(partitioner.position(&etcd::row(&read.keyspace)))));
-        }
-        if let Err(AddedQuery::Snapshot(_, extension)) = query.released() {
-            return self.note(|| extension.arc.map(|arc| (arc.start, arc.last())));
-        }
-        self.note(|| match query.released().ok()? {
+        let query = match query {
+            Released(query) => query,
+            Added(query) => return self.note(|| facts::span_of_query(query, partitioner)),
+        };
+        self.note(|| match query {
             Query::Cell { row, .. }
             | Query::Row { row, .. }
             | Query::Columns(Columns { row, .. })
@@ -107,7 +101,10 @@ fn at(position: Position) -> Span {
 #[cfg(test)]
 mod tests {
     use quoring_api::partitioner::AnyPartitioner::Folders;
-    use quoring_core::shard::consul::{Access, Change, Question, Read, Write};
+    use quoring_core::{
+        additions::{AddedProposal, AddedQuery},
+        shard::consul::{Access, Change, Question, Read, Write},
+    };
 
     use super::{super::codec::encode, *};
 

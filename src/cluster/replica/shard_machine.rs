@@ -9,7 +9,10 @@ use quoring_api::{
     ids::{GroupId, KeyRange, PinId},
 };
 use quoring_core::{
-    additions::{self, AddedProposal, AnyProposal},
+    additions::{
+        self, AddedProposal, AnyProposal,
+        Extended::{Added, Released},
+    },
     shard::{self, AnyShard, Effect, machine::CommandRun, ranges::range_intents, view::Visit},
 };
 use raft_store::{Fatal, Machine, OwnedKeys, SnapshotSource, Txn, View, types::Replies};
@@ -92,7 +95,7 @@ impl Machine for ShardMachine {
                 shard::time::resume(&mut cells, self.shard, stamp).map_err(fatal)?;
             }
             let (proposal, birth) = decode_born(command).map_err(undecodable)?;
-            if let Err(added) = proposal.released() {
+            if let Added(added) = &proposal {
                 self.holds.prelude.note_applied(added);
             }
             let (reply, effects) =
@@ -118,8 +121,8 @@ impl Machine for ShardMachine {
             }
             if want_replies {
                 // The counter follows the reply. A node that does not know of it ignores it.
-                replies.push(match (reply.released(), run.version()) {
-                    (Ok(Reply::Done(_) | Reply::Step(_)) | Err(_), Some(version)) => {
+                replies.push(match (&reply, run.version()) {
+                    (Released(Reply::Done(_) | Reply::Step(_)) | Added(_), Some(version)) => {
                         encode(&(&reply, version))
                     }
                     _ => encode(&reply),

@@ -13,7 +13,10 @@ use quoring_api::{
     transaction::Step,
 };
 use quoring_core::{
-    additions::{AddedProposal, AddedQuery, AnyProposal, AnyQuery},
+    additions::{
+        AddedProposal, AddedQuery, AnyProposal, AnyQuery,
+        Extended::{Added, Released},
+    },
     shard::{
         leases,
         ranges::{Extension, table_of},
@@ -73,8 +76,8 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
     let arrived = Instant::now();
     let any = postcard::from_bytes::<AnyProposal<&str, &[u8]>>(proposal).ok();
     let (plain, mut is_divisible) = (Extension::default(), false);
-    let request = match any.as_ref().map(AnyProposal::released) {
-        Some(Ok(Proposal::Command(command))) => {
+    let request = match &any {
+        Some(Released(Proposal::Command(command))) => {
             // The shard lets nearly every renewal pass a lock.
             if leases::is_renewal(&command.writes)
                 && let Some(reply) = Some(propose().await?).filter(|reply| !is_locked(reply))
@@ -85,9 +88,9 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
                 command.writes.len() > 1 && group.cluster_version() >= ClusterVersion::REVISED_RULES;
             Some(Request::passing(rows_of(&command.writes)))
         }
-        Some(Ok(Proposal::Step(step))) => Request::of_step(group, step, &plain),
-        Some(Err(AddedProposal::Step(step))) => Request::of_step(group, &step.0, &step.1),
-        Some(Err(added)) => {
+        Some(Released(Proposal::Step(step))) => Request::of_step(group, step, &plain),
+        Some(Added(AddedProposal::Step(step))) => Request::of_step(group, &step.0, &step.1),
+        Some(Added(added)) => {
             Some(Request::passing(added.rows().into_iter().map(|row| (LEASE_TABLE, row)).collect()))
         }
         _ => None,
@@ -191,11 +194,11 @@ pub(super) async fn read(
     query: &AnyQuery,
     deadline: Instant,
 ) -> Result<(), Error> {
-    let mut releases = match query.released() {
-        Ok(query) => group.locks().before(query),
-        Err(added) => group.locks().before_rows(added.rows()),
+    let mut releases = match query {
+        Released(query) => group.locks().before(query),
+        Added(added) => group.locks().before_rows(added.rows()),
     };
-    if let Err(AddedQuery::Snapshot(_, extension)) = query.released() {
+    if let Added(AddedQuery::Snapshot(_, extension)) = query {
         let ranges = extension.ranges.iter().filter(|range| extension.waits_in(range));
         releases.extend(ranges.flat_map(|range| group.locks().before_range(range)));
     }

@@ -208,7 +208,7 @@ impl Router {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<(QueryResponse<AnyResult>, Option<Covered>), Error> {
-        if let Err(added) = query.released() {
+        if let AnyQuery::Added(added) = &query {
             gate::admit_query(added, self.0.links.cluster_version())?;
         }
         let shard_ref = match target {

@@ -413,10 +413,10 @@ pub fn take_phases(reply: &mut Bytes) -> Result<Vec<(Phase, Duration)>, Error> {
 /// older binary does not send the counter.
 pub(crate) fn decode_write_reply(bytes: &[u8]) -> Result<(Reply, Option<Version>), Error> {
     let (reply, version) = decode_any_reply(bytes)?;
-    match reply.into_released() {
-        Ok(reply) => Ok((reply, version)),
-        Err(AddedReply::Forgotten) => Err(error_text::forgotten()),
-        Err(_) => Err(unreadable()),
+    match reply {
+        AnyReply::Released(reply) => Ok((reply, version)),
+        AnyReply::Added(AddedReply::Forgotten) => Err(error_text::forgotten()),
+        AnyReply::Added(_) => Err(unreadable()),
     }
 }
 
@@ -474,7 +474,7 @@ pub(crate) fn foreign_api_since(proposal: &[u8]) -> Option<ClusterVersion> {
     const ETCD_VARIANT: u8 = 7;
     match proposal {
         [ADDED_VARIANT, CONSUL_VARIANT, ..] => Some(ClusterVersion::CONSUL),
-        [ADDED_VARIANT, ETCD_VARIANT, ..] => Some(ClusterVersion::OPTIONS),
+        [ADDED_VARIANT, ETCD_VARIANT, ..] => Some(ClusterVersion::ETCD),
         _ => None,
     }
 }

@@ -186,7 +186,7 @@ pub(crate) async fn set_schedule(call: Call) -> Result<Response, Problem> {
         return Err(Problem::invalid("'confirm' must be key, gap or foreign"));
     }
     let is_new = policy.never_prunes || confirm.is_some();
-    call.require_version(if is_new { ClusterVersion::BIRTHS } else { ClusterVersion::OPTIONS })?;
+    call.require_version(if is_new { ClusterVersion::BIRTHS } else { ClusterVersion::SCHEDULES })?;
     let BackupSchedule { to, every, keep, prune, .. } = written;
     let change = ChangeSchedule { policy: Some(policy), prune, confirm };
     if call.is_dry_run {
@@ -200,7 +200,7 @@ pub(crate) async fn set_schedule(call: Call) -> Result<Response, Problem> {
 
 /// `DELETE /backups/schedule`.
 pub(crate) async fn end_schedule(call: Call) -> Result<Response, Problem> {
-    call.require_version(ClusterVersion::OPTIONS)?;
+    call.require_version(ClusterVersion::SCHEDULES)?;
     if call.is_dry_run {
         let preview = Preview::accepted(call.backend().require_map()?.epoch);
         return plans::respond(None, vec!["end the backup schedule".into()], preview);

@@ -55,7 +55,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
 }
 
 async fn all(call: &Call) -> Result<Keyspaces, Problem> {
-    call.require_version(ClusterVersion::OPTIONS)?;
+    call.require_version(ClusterVersion::ETCD)?;
     let (router, deadline) = (&call.gateway.inspection()?.router, call.deadline);
     let shards: Vec<_> =
         call.backend().require_map()?.arcs().map(|(arc, shard)| (shard.group, arc)).collect();
@@ -281,7 +281,7 @@ pub(super) fn open(call: &Call, name: &str) -> Result<Keyspace, Problem> {
             "a keyspace's name must be 1 to 64 of A-Z a-z 0-9 . _ - : @ and begin with a letter or a digit",
         ));
     }
-    call.require_version(ClusterVersion::OPTIONS)?;
+    call.require_version(ClusterVersion::ETCD)?;
     Ok(Keyspace::new(&call.gateway.inspection()?.router, name))
 }
 

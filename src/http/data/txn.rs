@@ -65,7 +65,7 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let ranges: Vec<_> = txn.ranges().map(|(_, range)| range.clone()).collect();
     let ops: Vec<&Op> = txn.ops().map(|(_, op)| op).collect();
     call.require_version(if !ranges.is_empty() || ops.iter().any(|op| op.keeps_ttl) {
-        ClusterVersion::OPTIONS
+        ClusterVersion::RANGES
     } else if ops.iter().any(|op| op.keeps_lease()) {
         ClusterVersion::REVISED_RULES
     } else if txn.has_leases() {

@@ -135,7 +135,7 @@ impl Service {
         let caller = access::authenticate(gateway, holder, &headers, Needs::Token).await?;
         audit.set_caller(&caller);
         let name = keyspace_of(caller.token().map(|token| &token.rights), holder.subject.as_deref())?;
-        gateway.backend.require_version(ClusterVersion::OPTIONS)?;
+        gateway.backend.require_version(ClusterVersion::ETCD)?;
         let router = &gateway.inspection()?.router;
         let share = self.shares.of(gateway, router, name)?;
         audit.set_subjects(std::iter::once_with(|| Subject {

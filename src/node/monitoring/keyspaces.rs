@@ -29,7 +29,7 @@ pub(in crate::node) fn measure(node: &Node) -> Vec<(GroupId, Status)> {
     let mut led = Vec::new();
     for shard in ShardReplica::all(&node.host) {
         if shard.is_leader()
-            && shard.cluster_version() >= ClusterVersion::OPTIONS
+            && shard.cluster_version() >= ClusterVersion::ETCD
             && let Ok(view) = shard.view()
             && let Ok(all) = etcd::statuses(&view, shard.any_shard())
         {

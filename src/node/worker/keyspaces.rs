@@ -44,7 +44,7 @@ impl KeyspaceJobs {
         group: &ShardReplica,
         now: Timestamp,
     ) -> Result<Timestamp, Error> {
-        if group.cluster_version() < ClusterVersion::OPTIONS {
+        if group.cluster_version() < ClusterVersion::ETCD {
             return Ok(Timestamp(u64::MAX));
         }
         let own = group.clone();

@@ -68,7 +68,7 @@ pub(crate) async fn adopt(
     remarks.warnings.extend(stored.iter().filter(|name| !is_served(name)).map(|name| {
         format!("the backup has the datacenter {name}, which is not served until {DATACENTERS} names it")
     }));
-    if versions.version >= ClusterVersion::OPTIONS {
+    if versions.version >= ClusterVersion::SCHEDULES {
         let status = target.clone().call(|client| async move { client.backup_schedule().await }).await?;
         remarks.notes.extend(status.schedule.filter(|_| status.paused).map(|schedule| {
             format!("the backup schedule for {} is paused; to continue it, run `quoring backup schedule --resume`", schedule.to)

@@ -38,8 +38,16 @@ impl ClusterVersion {
     /// Only served time counts against leases and sessions. Consul's trees may have any size, and a restore
     /// keeps the backup's settings.
     pub const SERVED_TIME: Self = Self(11);
-    /// The map has options: further settings, stored by name. Transactions read ranges and keep TTLs.
+    /// The map has options: further settings, stored by name.
     pub const OPTIONS: Self = Self(12);
+    /// Transactions read ranges and keep TTLs.
+    pub const RANGES: Self = Self(12);
+    /// Shards keep etcd keyspaces.
+    pub const ETCD: Self = Self(12);
+    /// The coordinators keep a schedule of backups.
+    pub const SCHEDULES: Self = Self(12);
+    /// A shard takes writes while a majority of its disks has room.
+    pub const FULL_DISKS: Self = Self(12);
     /// Shards refuse a write whose idempotency record they may have dropped. A schedule of backups keeps its
     /// options while it is off, and the names of certificates can be mapped to keyspaces.
     pub const BIRTHS: Self = Self(13);

@@ -19,14 +19,13 @@ const ADDED_VARIANT: u32 = 127;
 
 /// A value of the released enum `R`, or of the enum `A` of its additions. Only postcard can carry it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Extended<R, A> {
     Released(R),
     Added(A),
 }
 
 impl<R, A> Extended<R, A> {
-    /// Returns the released value as `Ok`, or the added one as `Err`, for a match without a wildcard.
+    /// Returns the released value as `Ok`, or the added one as `Err`, for a caller that expects no added one.
     pub fn into_released(self) -> Result<R, A> {
         match self {
             Extended::Released(released) => Ok(released),

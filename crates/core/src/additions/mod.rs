@@ -17,6 +17,8 @@
 //! new variant therefore does not compile until it has a cluster version and a meaning.
 
 mod extended;
+#[doc(hidden)]
+pub mod facts;
 mod released_commands;
 
 use bytes::Bytes;
@@ -161,7 +163,8 @@ impl AddedProposal {
             Self::Revise | Self::Subscribe { .. } | Self::Pause(_) => ClusterVersion::REVISED_RULES,
             Self::Consul(write) => write.change.since(),
             Self::Resume(_) | Self::ResumeSources(_) => ClusterVersion::SERVED_TIME,
-            Self::Step(_) | Self::Etcd(_) => ClusterVersion::OPTIONS,
+            Self::Step(_) => ClusterVersion::RANGES,
+            Self::Etcd(_) => ClusterVersion::ETCD,
             Self::KeepBirths { .. } => ClusterVersion::BIRTHS,
         }
     }
@@ -206,7 +209,8 @@ impl AddedQuery {
     pub fn since(&self) -> ClusterVersion {
         match self {
             Self::Consul(read) => read.question.since(),
-            Self::Snapshot(..) | Self::Etcd(_) | Self::Keyspaces => ClusterVersion::OPTIONS,
+            Self::Snapshot(..) => ClusterVersion::RANGES,
+            Self::Etcd(_) | Self::Keyspaces => ClusterVersion::ETCD,
         }
     }
 
@@ -229,7 +233,7 @@ impl AddedCommand {
         match self {
             Self::ForgetBackup(_) => ClusterVersion::REVISED_RULES,
             Self::AdoptSettings(..) => ClusterVersion::SERVED_TIME,
-            Self::BeginScheduledBackup { .. } => ClusterVersion::OPTIONS,
+            Self::BeginScheduledBackup { .. } => ClusterVersion::SCHEDULES,
         }
     }
 }
@@ -268,7 +272,7 @@ pub fn apply_born(
         }
         Extended::Released(Proposal::Step(step)) => {
             let mut events = Vec::new();
-            let reply = run.apply_step(state, &step, birth, stamp, &mut events)?;
+            let (reply, _) = run.apply_step(state, step, &Extension::default(), birth, stamp, &mut events)?;
             Ok((unless_forgotten(reply), effects_of(events)))
         }
         Extended::Released(proposal) => {
@@ -334,7 +338,7 @@ fn apply_added(
         },
         AddedProposal::Step(step) => {
             let mut events = Vec::new();
-            let reply = match run.apply_extended_step(state, *step, birth, stamp, &mut events)? {
+            let reply = match run.apply_step(state, step.0, &step.1, birth, stamp, &mut events)? {
                 (Ok(Reply::Step(reply)), found) => Extended::Added(AddedReply::Step(reply, found)),
                 (refusal, _) => unless_forgotten(refusal),
             };

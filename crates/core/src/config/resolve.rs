@@ -239,7 +239,8 @@ impl Resolver<'_> {
 
     /// Returns a paused schedule. The bootstrap starts it, unless the cluster awaits a restore.
     fn schedule(&self, raw: &file::Backup, settings: &ClusterSettings) -> Result<Schedule, Error> {
-        let needed = if raw.prune == Some(false) { ClusterVersion::BIRTHS } else { ClusterVersion::OPTIONS };
+        let needed =
+            if raw.prune == Some(false) { ClusterVersion::BIRTHS } else { ClusterVersion::SCHEDULES };
         if settings.version < needed {
             return Err(self.error(raw.line, "backup", settings.needs_version(needed)));
         }

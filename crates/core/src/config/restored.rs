@@ -40,7 +40,7 @@ impl ClusterSettings {
             settings.partitioner = partitioner;
         }
         if self.backup_schedule.is_none()
-            && self.version >= ClusterVersion::OPTIONS
+            && self.version >= ClusterVersion::SCHEDULES
             && let Some(Ok(written)) = backup.get(SCHEDULE_OPTION).map(BackupSchedule::deserialize)
             && (written.prune != Some(false) || self.version >= ClusterVersion::BIRTHS)
         {

@@ -12,6 +12,7 @@ use super::{
     merge,
     meta::Meta,
     names,
+    ranges::Extension,
     recover::recover,
     split::{key_range, split},
     time,
@@ -80,9 +81,9 @@ pub fn apply(
         Proposal::Split(order) => Reply::Split(fork(state, shard, &order, stamp, &mut effects)?),
         Proposal::Step(step) => {
             let mut events = Vec::new();
-            let reply = run.apply_step(state, &step, None, stamp, &mut events)?.unwrap_or(Reply::KeyReused);
+            let (reply, _) = run.apply_step(state, step, &Extension::default(), None, stamp, &mut events)?;
             effects.extend((!events.is_empty()).then_some(Effect::Transactions(events)));
-            reply
+            reply.unwrap_or(Reply::KeyReused)
         }
         Proposal::Import(key_range, import) => {
             let mut events = Vec::new();

@@ -182,25 +182,8 @@ impl CommandRun {
     pub(crate) fn apply_step<S: State + ?Sized>(
         &mut self,
         state: &mut S,
-        step: &Step<impl AsRef<str>, impl AsRef<[u8]>>,
-        birth: Option<Timestamp>,
-        stamp: EntryTime,
-        events: &mut Vec<TxnEvent>,
-    ) -> Result<Result<Reply, Forgotten>, Fatal> {
-        let mut meta = self.meta.map_or_else(|| Meta::read(state, self.shard), Ok)?;
-        meta.advance(stamp);
-        let extended = (step, &Extension::default());
-        let (reply, _) =
-            txn::apply(state, self.shard, &mut meta, &mut self.recorder, extended, birth, events)?;
-        self.meta = Some(meta);
-        Ok(reply)
-    }
-
-    /// Works as [`Self::apply_step`], for a step with an extension.
-    pub(crate) fn apply_extended_step<S: State + ?Sized>(
-        &mut self,
-        state: &mut S,
-        (mut step, extension): (Step, Extension),
+        mut step: Step<impl AsRef<str>, impl AsRef<[u8]>>,
+        extension: &Extension,
         birth: Option<Timestamp>,
         stamp: EntryTime,
         events: &mut Vec<TxnEvent>,
@@ -211,7 +194,7 @@ impl CommandRun {
             extension.keep_ttls(state, self.shard.partitioner, now, &mut step)?;
         }
         let reply =
-            txn::apply(state, self.shard, &mut meta, &mut self.recorder, (&step, &extension), birth, events)?;
+            txn::apply(state, self.shard, &mut meta, &mut self.recorder, (&step, extension), birth, events)?;
         self.meta = Some(meta);
         Ok(reply)
     }

@@ -84,7 +84,7 @@ impl Heartbeats {
         let (to, sent) = (heartbeat.to, Instant::now());
         let request: HeartbeatRequest = (heartbeat.version, heartbeat.claims);
         let full = self.full_disks.to_relay();
-        let body = match full.is_empty() || links.cluster_version() < Some(ClusterVersion::OPTIONS) {
+        let body = match full.is_empty() || links.cluster_version() < Some(ClusterVersion::FULL_DISKS) {
             true => postcard::to_stdvec(&request),
             false => postcard::to_stdvec(&(request, full)),
         };

@@ -49,7 +49,7 @@ impl Group {
 
     /// A replica of an earlier release would take all that it has missed, whether or not that fits.
     fn can_pause(&self) -> bool {
-        self.id != GroupId::COORDINATOR && self.cluster_version() >= ClusterVersion::OPTIONS
+        self.id != GroupId::COORDINATOR && self.cluster_version() >= ClusterVersion::FULL_DISKS
     }
 
     /// Returns what full disks mean for writes now. A follower passes them, as it names the leader then.

@@ -106,9 +106,13 @@ pub async fn grant(
         },
         Write { row: id(by).row(), ops: vec![life] },
     ];
-    let decision =
-        txn::run(shards.clone(), Transaction { writes, idempotency_key: Some(key) }, deadline).await?;
-    match decision.results.first() {
+    let decision = txn::run_extended(
+        shards.clone(),
+        Transaction { writes, idempotency_key: Some(key) }.into(),
+        deadline,
+    )
+    .await?;
+    match decision.rows.results.first() {
         Some(WriteResult::Applied { results, .. }) => match &results[..] {
             [OpResult::Added(first), _, mark @ ..] => Ok(id_of_kind(*first, !mark.is_empty())),
             _ => Err(WriteError::UnexpectedReply),

@@ -233,7 +233,9 @@ fn dismiss_later(shards: &impl Participants, name: String, lease: String) {
             (layout::lease_row(&lease), lease_op(LeaseOp::Dismiss(Member::Lock(name)))),
         ]);
         let transaction = Transaction { writes, idempotency_key: None };
-        if let Err(error) = txn::run(own, transaction, Instant::now() + DISMISSAL_TIMEOUT).await {
+        if let Err(error) =
+            txn::run_extended(own, transaction.into(), Instant::now() + DISMISSAL_TIMEOUT).await
+        {
             tracing::debug!(?error, "make a lease forget a lock");
         }
     };

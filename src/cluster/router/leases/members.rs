@@ -203,7 +203,7 @@ async fn make_room(
             };
             let transaction =
                 Transaction { writes: by_row(stale.iter().flat_map(dismiss)), idempotency_key: None };
-            txn::run(shards.clone(), transaction, deadline).await?;
+            txn::run_extended(shards.clone(), transaction.into(), deadline).await?;
         }
         // If a transaction was rejected, another request has probably dismissed those members.
         (after, found) = (next, found + stale.len());
@@ -266,5 +266,10 @@ pub(crate) async fn enrol_again(
     let enrol = |member: &Member| (lease.row(), lease_op(LeaseOp::Enrol(member.clone())));
     let ops: Vec<_> = [is_alive(lease)].into_iter().chain(members.iter().map(enrol)).collect();
     let transaction = Transaction { writes: by_row(ops), idempotency_key: None };
-    Ok(!txn::run(shards.clone(), transaction, deadline).await?.results.iter().any(is_failed_condition))
+    Ok(!txn::run_extended(shards.clone(), transaction.into(), deadline)
+        .await?
+        .rows
+        .results
+        .iter()
+        .any(is_failed_condition))
 }

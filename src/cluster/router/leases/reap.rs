@@ -80,7 +80,12 @@ pub async fn reap(
         }
     }
     let transaction = Transaction { writes: by_row(ops), idempotency_key: None };
-    Ok(txn::run(shards.clone(), transaction, deadline).await?.results.iter().all(is_applied))
+    Ok(txn::run_extended(shards.clone(), transaction.into(), deadline)
+        .await?
+        .rows
+        .results
+        .iter()
+        .all(is_applied))
 }
 
 /// Fails unless every shard of these members answers.

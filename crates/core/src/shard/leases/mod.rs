@@ -27,6 +27,8 @@ mod pause;
 mod renewal;
 #[cfg(test)]
 mod tests;
+#[doc(hidden)]
+pub mod timers;
 mod walk;
 
 pub(crate) use self::pause::{pause, resume_sources};

@@ -76,19 +76,20 @@ impl Extension {
     }
 
     /// Gives the puts that keep an expiry the TTLs that their cells have left at the time of the step.
-    pub(in crate::shard) fn keep_ttls(
+    pub(in crate::shard) fn keep_ttls<B>(
         &self,
         view: &(impl View + ?Sized),
         partitioner: AnyPartitioner,
         now: Timestamp,
-        step: &mut Step,
+        step: &mut Step<impl AsRef<str>, B>,
     ) -> Result<(), Fatal> {
         let (Step::Prepare { writes, .. } | Step::Commit { writes, .. }) = step else { return Ok(()) };
         for (row, index) in &self.kept_ttls {
-            if let Some(write) = writes.iter_mut().find(|write| write.row == *row)
+            if let Some(write) = writes.iter_mut().find(|write| write.row.as_ref() == row)
                 && let Some(RowOp { table, action: Action::Put { column, value }, .. }) =
                     write.ops.get_mut(*index as usize)
-                && let Some(old) = view.get(&keys::cell(table, partitioner.position(row), row, column))?
+                && let Some(old) =
+                    view.get(&keys::cell(table.as_ref(), partitioner.position(row), row, column.as_ref()))?
             {
                 value.ttl_ms = cell::read(&old)?.0.expires_at.filter(|at| *at > now).map(|at| at.0 - now.0);
             }

@@ -88,15 +88,6 @@ impl From<Transaction> for ExtendedTransaction {
     }
 }
 
-/// Works as [`run_extended`], for a transaction without ranges.
-pub async fn run<S: Participants>(
-    shards: S,
-    transaction: Transaction,
-    deadline: Instant,
-) -> Result<Decision, WriteError> {
-    Ok(run_extended(shards, transaction.into(), deadline).await?.rows)
-}
-
 /// Runs a transaction. If the caller drops the future, the transaction still runs to its end: otherwise every
 /// impatient client would leave rows locked until they are settled.
 pub async fn run_extended<S: Participants>(
@@ -276,3 +267,7 @@ impl<S: Participants> Driver<S> {
         }
     }
 }
+
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use crate::released::requests::run;

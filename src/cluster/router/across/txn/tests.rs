@@ -103,8 +103,9 @@ async fn steps_of_a_keyed_read(replies: Vec<Result<StepReply, Error>>) -> String
     let writes = ["a", "b"].map(|row| Write { row: row.into(), ops: vec![get.clone()] }).to_vec();
     let transaction =
         Transaction { writes, idempotency_key: Some(IdempotencyKey { key: 1, fingerprint: 2 }) };
-    let decision = run(shards.clone(), transaction, Instant::now() + Duration::from_secs(5)).await;
-    assert_eq!(decision.unwrap().results, [applied(), applied()]);
+    let decision =
+        run_extended(shards.clone(), transaction.into(), Instant::now() + Duration::from_secs(5)).await;
+    assert_eq!(decision.unwrap().rows.results, [applied(), applied()]);
     let spawned = std::mem::take(&mut *shards.0.spawned.lock());
     for work in spawned {
         work.await;

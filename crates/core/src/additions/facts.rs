@@ -1,0 +1,52 @@
+//! What a shard's leader has to know about an added request. This module is not for programs.
+
+use quoring_api::{partitioner::AnyPartitioner, transaction::Step};
+
+use super::{AddedProposal, AddedQuery};
+use crate::{
+    coordinator::scaling::Span,
+    shard::{consul, etcd, leases::timers::grants_lease},
+};
+
+/// Returns whether a proposal may make a lease or a session.
+pub fn starts_timer(proposal: &AddedProposal) -> bool {
+    use AddedProposal as Added;
+    match proposal {
+        Added::Consul(write) => matches!(write.change, consul::Change::Create(..)),
+        Added::Etcd(write) => {
+            matches!(write.change, etcd::Change::Grant { .. } | etcd::Change::FinishRestore { .. })
+        }
+        Added::Step(step) => {
+            matches!(&step.0, Step::Prepare { writes, .. } | Step::Commit { writes, .. } if grants_lease(writes))
+        }
+        Added::Revise | Added::Subscribe { .. } | Added::KeepBirths { .. } => false,
+        Added::Pause(_) | Added::Resume(_) | Added::ResumeSources(_) => false,
+    }
+}
+
+/// Returns the positions that a client's proposal loads; `None` for the cluster's own work.
+pub fn span_of_proposal(proposal: &AddedProposal, partitioner: AnyPartitioner) -> Option<Span> {
+    use AddedProposal as Added;
+    match proposal {
+        Added::Consul(write) => Some(span_of_row(&consul::row(&write.datacenter), partitioner)),
+        Added::Etcd(write) => Some(span_of_row(&etcd::row(&write.keyspace), partitioner)),
+        Added::Step(step) => (!step.0.is_repeatable()).then(|| step.1.span(&step.0, partitioner)),
+        Added::Revise | Added::Subscribe { .. } | Added::KeepBirths { .. } => None,
+        Added::Pause(_) | Added::Resume(_) | Added::ResumeSources(_) => None,
+    }
+}
+
+/// Does the same for a query.
+pub fn span_of_query(query: &AddedQuery, partitioner: AnyPartitioner) -> Option<Span> {
+    match query {
+        AddedQuery::Consul(read) => Some(span_of_row(&consul::row(&read.datacenter), partitioner)),
+        AddedQuery::Etcd(read) => Some(span_of_row(&etcd::row(&read.keyspace), partitioner)),
+        AddedQuery::Snapshot(_, extension) => extension.arc.map(|arc| (arc.start, arc.last())),
+        AddedQuery::Keyspaces => None,
+    }
+}
+
+fn span_of_row(row: &str, partitioner: AnyPartitioner) -> Span {
+    let position = partitioner.position(row);
+    (position, position)
+}
