@@ -1,7 +1,7 @@
 //! Gives types to the errors that released forms carry only as text.
 //!
 //! [`CallError`], [`Error`] and [`Warning`] cannot gain a variant or a field, and released nodes send them.
-//! The phrases below are therefore part of the protocol, and must not change. All other code matches on the
+//! Their [phrases] are therefore part of the protocol, and must not change. All other code matches on the
 //! enums.
 
 use std::io;
@@ -11,6 +11,7 @@ use quoring_core::coordinator::status::single_points::Warning;
 use rustix::io::Errno;
 
 use super::peer::CallError;
+use crate::runtime::phrases;
 
 /// A known reason why no connection to a node was made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,18 +28,14 @@ pub(crate) enum ConnectFailure {
 
 impl ConnectFailure {
     pub(crate) fn of(error: &CallError) -> Option<Self> {
-        const OTHER_NODE: [&str; 4] = [
-            "belongs to cluster",
-            "a new node is at this address",
-            "has another store now",
-            "is at another address",
-        ];
-        const TLS: [&str; 3] = [" certificate", "requires TLS, and", "has no TLS"];
+        const OTHER_NODE: [&str; 4] =
+            [phrases::OTHER_CLUSTER, phrases::NEW_NODE, phrases::OTHER_STORE, phrases::OTHER_ADDRESS];
+        const TLS: [&str; 3] = [phrases::TLS_FAILED, phrases::REQUIRES_TLS, phrases::LACKS_TLS];
         match error {
             CallError::NotSent(why) if why.ends_with(&io::Error::from(Errno::CONNREFUSED).to_string()) => {
                 Some(Self::PortClosed)
             }
-            CallError::NotSent(why) | CallError::Refused(why) if why.contains("the same secret_file") => {
+            CallError::NotSent(why) | CallError::Refused(why) if why.contains(phrases::SAME_SECRET) => {
                 Some(Self::OtherSecret)
             }
             CallError::NotSent(why) if TLS.iter().any(|phrase| why.contains(phrase)) => Some(Self::Tls),
@@ -104,13 +101,9 @@ impl AtRisk {
 
 /// Returns whether a node is unready because it reaches too few coordinators.
 pub(crate) fn lacks_coordinators(reason: &str) -> bool {
-    [
-        "cannot reach the coordinators",
-        "cannot reach a majority of its group",
-        "neither a majority of the coordinators",
-    ]
-    .iter()
-    .any(|phrase| reason.contains(phrase))
+    [phrases::NO_COORDINATORS, phrases::NO_MAJORITY, phrases::NO_MAJORITY_OR_REPLICA]
+        .iter()
+        .any(|phrase| reason.contains(phrase))
 }
 
 #[cfg(test)]
@@ -125,7 +118,8 @@ mod tests {
         for (error, kind) in [
             (not_sent(Errno::CONNREFUSED), Some(PortClosed)),
             (not_sent(Errno::HOSTUNREACH), None),
-            (CallError::NotSent("no trusted authority has signed the certificate".into()), Some(Tls)),
+            (CallError::NotSent("cannot connect to h:1: TLS has failed: it expired".into()), Some(Tls)),
+            (CallError::NotSent("cannot connect to certificates:1: no route".into()), None),
             (refused("the caller has no secret; give all nodes the same secret_file"), Some(OtherSecret)),
             (refused("this is node 5, not node 4, which is at another address"), Some(OtherNode)),
             (refused("node 6 is known with another store: the caller lost its directory"), None),

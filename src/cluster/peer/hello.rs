@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::rollback::ReportedSeqs;
+use crate::runtime::phrases::{NEW_NODE, OTHER_ADDRESS, OTHER_CLUSTER, OTHER_STORE};
 
 /// Version of the handshake. The cluster version covers all that follows it.
 const VERSION: u32 = 9;
@@ -105,7 +106,7 @@ impl Hello {
         if let (Some(theirs), Some(mine)) = (self.from.cluster, me.cluster)
             && theirs != mine
         {
-            return Some(format!("this node belongs to cluster {mine}, the caller to {theirs}"));
+            return Some(format!("this node {OTHER_CLUSTER} {mine}, the caller to {theirs}"));
         }
         if let Some((node, store)) = self.to
             && (me.node != Some(node) || me.store != store)
@@ -113,14 +114,12 @@ impl Hello {
             return Some(match me.node {
                 None if me.store == store => format!("this node does not know yet that it is node {node}"),
                 None => {
-                    format!(
-                        "a new node is at this address: node {node} has moved away, or lost its directory"
-                    )
+                    format!("{NEW_NODE}: node {node} has moved away, or lost its directory")
                 }
                 Some(me) if me == node => {
-                    format!("node {node} has lost its directory: it has another store now")
+                    format!("node {node} has lost its directory: it {OTHER_STORE}")
                 }
-                Some(me) => format!("this is node {me}, not node {node}, which is at another address"),
+                Some(me) => format!("this is node {me}, not node {node}, which {OTHER_ADDRESS}"),
             });
         }
         if let (Some(node), Some(known)) = (self.from.node, known)

@@ -15,13 +15,10 @@ use hyper_util::rt::TokioIo;
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{PATH, PROTOCOL, network::with_connect_timeout};
-use crate::runtime::tasks::spawn;
+use crate::runtime::{phrases::REQUIRES_TLS, tasks::spawn};
 
 /// Time after which the last of a name's addresses is tried at the latest: half of the time for connecting.
 const LAST_ADDRESS_AFTER: Duration = Duration::from_millis(500);
-
-const PEER_REQUIRES_TLS: &str = "that node requires TLS, and this node has none; start this node with --tls-cert, \
-                                 --tls-key and --tls-ca";
 
 /// Connects to one of the addresses of a node.
 pub(super) async fn open(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
@@ -55,7 +52,9 @@ pub(super) async fn connect(addresses: &[SocketAddr], addr: &str) -> io::Result<
         StatusCode::SWITCHING_PROTOCOLS => hyper::upgrade::on(response).await.ok().map(raw).transpose(),
         // The request is well-formed, so a node has only this reason to call it bad.
         StatusCode::BAD_REQUEST if response.headers().contains_key("quoring-request-id") => {
-            Err(io::Error::other(PEER_REQUIRES_TLS))
+            Err(io::Error::other(format!(
+                "{REQUIRES_TLS}; start this node with --tls-cert, --tls-key and --tls-ca"
+            )))
         }
         _ => Ok(None),
     }

@@ -18,6 +18,7 @@ use tokio::{
 };
 
 use super::dns;
+use crate::runtime::phrases::{NO_MAJORITY, NO_MAJORITY_OR_REPLICA};
 use crate::{
     cluster::peer::{ConnectionClass, Peer},
     node::{coordinator::membership::AddressRecorder, not_ready::NotReady, roles::Roles, state::Node},
@@ -130,9 +131,9 @@ fn isolation_message(roles: &Roles, map: &ClusterMap, missing: &[NodeId]) -> Str
     let place = |id: &NodeId| Some(format!("coordinator {id} at {}", map.coordinators.get(id)?.addr));
     let places: Vec<_> = missing.iter().filter_map(place).collect();
     let what = match roles.worker {
-        None => "this coordinator cannot reach a majority of its group",
+        None => format!("this coordinator {NO_MAJORITY}"),
         Some(_) => {
-            "this worker can reach neither a majority of the coordinators nor another replica of its shards"
+            format!("this worker can reach {NO_MAJORITY_OR_REPLICA} nor another replica of its shards")
         }
     };
     format!(

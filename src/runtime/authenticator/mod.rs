@@ -29,6 +29,7 @@ use tokio::{sync::OwnedMutexGuard, time::timeout};
 use zeroize::Zeroizing;
 
 use self::{expiring::ExpiringCertificates, failures::Failures};
+use crate::runtime::phrases::NO_COORDINATORS;
 use crate::runtime::{clock::Clock, tasks::spawn_blocking};
 
 /// The TTL of the tokens until a map gives the setting `token_cache_ttl`, in milliseconds.
@@ -60,7 +61,7 @@ pub enum Denied {
     Throttled(Duration),
     /// The TTL of the tokens has ended, or not begun.
     #[error(
-        "this node cannot reach the coordinators, so it cannot tell which tokens are valid; for the cause and \
+        "this node {NO_COORDINATORS}, so it cannot tell which tokens are valid; for the cause and \
          the remedy, run `quoring status`"
     )]
     Unconfirmed,

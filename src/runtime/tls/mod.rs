@@ -59,7 +59,7 @@ pub(crate) use self::{
     secret::SecretDigests,
     stream::certificate_end,
 };
-use crate::runtime::throttle::Throttle;
+use crate::runtime::{phrases::LACKS_TLS, throttle::Throttle};
 
 /// The first byte of a TLS connection: the type of a handshake record (RFC 8446, section 5.1).
 const HANDSHAKE_RECORD: u8 = 22;
@@ -67,8 +67,7 @@ const HANDSHAKE_RECORD: u8 = 22;
 /// Longest time for a handshake, from the first byte on.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-const PEER_LACKS_TLS: &str = "that node has no TLS, and this node requires it; give that node a certificate, or \
-                              start this node with --tls-mode permissive";
+const ADD_TLS: &str = "give that node a certificate, or start this node with --tls-mode permissive";
 
 /// The TLS settings of a node, and the credentials that are in its files.
 #[derive(Debug)]
@@ -222,7 +221,7 @@ impl Tls {
             Ok(stream) => Ok(Some(NodeStream::new(stream.into(), trust))),
             Err(error) if error::is_plain(&error) => match self.settings.mode {
                 TlsMode::Permissive => Ok(None),
-                TlsMode::Required => Err(io::Error::new(error.kind(), PEER_LACKS_TLS)),
+                TlsMode::Required => Err(io::Error::new(error.kind(), format!("{LACKS_TLS}; {ADD_TLS}"))),
             },
             Err(error) => Err(error),
         }

@@ -50,6 +50,7 @@ use super::{
     socket::RecordSocket,
     stream::TlsStream,
 };
+use crate::runtime::phrases::SAME_SECRET;
 
 /// The callee offers this as a protocol (ALPN), and the caller names it as an authority in its request for a
 /// certificate. A node that does not know it ignores both.
@@ -203,7 +204,7 @@ fn explain(error: io::Error) -> io::Error {
         Some(
             rustls::Error::InvalidCertificate(_)
             | rustls::Error::AlertReceived(AlertDescription::AccessDenied),
-        ) => io::Error::other("the two nodes have different secrets; give all nodes the same secret_file"),
+        ) => io::Error::other(format!("the two nodes have different secrets; {SAME_SECRET}")),
         _ => error,
     }
 }

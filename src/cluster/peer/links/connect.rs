@@ -25,13 +25,15 @@ use super::{
     },
     Failed, HELD, Links, Peer, revocation,
 };
-use crate::runtime::{tasks::spawn, tls};
+use crate::runtime::{
+    phrases::{SAME_SECRET, TLS_FAILED},
+    tasks::spawn,
+    tls,
+};
 
 /// Number of attempts to reach a node whose connection has just broken, and the pause after each.
 const PROBES: u32 = 20;
 const PROBE_PAUSE: Duration = Duration::from_millis(15);
-
-const NO_SECRET: &str = "has no secret; give all nodes the same secret_file (--secret-file)";
 
 /// The node that a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,18 +51,22 @@ pub(super) enum Callee {
 pub(super) enum ConnectError {
     #[error("node {0} is not known here")]
     UnknownNode(NodeId),
-    #[error("cannot connect to {addr}: {}", tls::explain(source).unwrap_or_else(|| source.to_string()))]
+    #[error("cannot connect to {addr}: {}", describe(source))]
     Io { addr: String, source: io::Error },
     #[error("cannot connect to {addr}: no handshake within {} ms", HANDSHAKE_TIMEOUT.as_millis())]
     Timeout { addr: String },
     #[error("{addr} does not speak {PROTOCOL}; check the address")]
     Protocol { addr: String },
-    #[error("{addr} {NO_SECRET}")]
+    #[error("{addr} has no secret; {SAME_SECRET} (--secret-file)")]
     NoSecret { addr: String },
     #[error("the node at {addr} was given up by quoring recover")]
     GivenUp { addr: String },
     #[error("{addr} refuses this node: {reason}")]
     Refused { addr: String, reason: String },
+}
+
+fn describe(error: &io::Error) -> String {
+    tls::explain(error).map_or_else(|| error.to_string(), |why| format!("{TLS_FAILED}: {why}"))
 }
 
 impl Links {
@@ -157,7 +163,7 @@ impl Links {
         };
         match (hello::receive_first(&mut socket).await?, self.transport.secret()) {
             (Some(_), Some(secret)) if secret.is_required() => {
-                let reason = format!("the caller {NO_SECRET}");
+                let reason = format!("the caller has no secret; {SAME_SECRET} (--secret-file)");
                 log(&reason);
                 hello::send(&mut socket, &Welcome::Err(Refusal::Other(reason))).await
             }
