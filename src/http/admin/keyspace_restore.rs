@@ -22,9 +22,7 @@ const MAX_KEYSPACE_UPLOAD_BYTES: usize = 4 << 20;
 
 /// Returns the change in a body, if it is the step of a restore.
 fn step(body: &[u8]) -> Option<Change> {
-    // The variant is checked first, because decoding a deeply nested transaction would overflow the stack.
-    let first = format::encode::<UPLOAD_FORMAT>(&Change::BeginRestore { id: 0, revision: 0, quota_bytes: 0 });
-    if body.len() > MAX_KEYSPACE_UPLOAD_BYTES || !(first[1]..0x80).contains(body.get(1)?) {
+    if body.len() > MAX_KEYSPACE_UPLOAD_BYTES {
         return None;
     }
     format::decode::<UPLOAD_FORMAT, Change>(body).ok().filter(|change| {

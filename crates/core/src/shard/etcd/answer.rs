@@ -62,7 +62,7 @@ pub enum Outcome {
     Range { entries: Vec<Entry>, count: i64, has_more: bool },
     Put { previous: Option<Entry> },
     Delete { deleted: i64, previous: Vec<Entry> },
-    Txn(TxnOutcome),
+    Txn(#[serde(deserialize_with = "super::nesting::nested")] TxnOutcome),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

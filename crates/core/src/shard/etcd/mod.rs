@@ -36,6 +36,7 @@ mod history;
 mod layout;
 mod leases;
 mod lifecycle;
+mod nesting;
 mod read;
 mod request;
 mod survey;

@@ -94,7 +94,7 @@ pub enum Op {
     Range(Range),
     Put(Put),
     Delete { span: Span, wants_previous: bool },
-    Txn(Txn),
+    Txn(#[serde(deserialize_with = "super::nesting::nested")] Txn),
 }
 
 /// How a key's field must relate to an operand.
