@@ -375,3 +375,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has dropped log lines."
           runbook: Check the disk or the program that takes its output. See docs/operations/deployment.md#logs.
+
+      - alert: QuoringJobsFailing
+        expr: quoring_jobs_failing > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Background jobs of {{ $labels.instance }} keep failing, so leases may not end."
+          runbook: Run quoring status, which names the jobs, their shards and the error.

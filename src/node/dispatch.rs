@@ -19,7 +19,9 @@ use super::{
     state::Node,
     storage::custody,
     worker::{
-        digests, full_disk, merges, names,
+        digests, full_disk,
+        jobs::names,
+        merges,
         replicas::{any_replica, find_split_point, replica, transfer_leadership},
     },
 };

@@ -15,6 +15,7 @@ pub mod metrics;
 pub(crate) mod phrases;
 pub(crate) mod read_cell;
 pub(crate) mod recent_log;
+pub(crate) mod rest;
 pub(crate) mod shell;
 pub mod tasks;
 pub mod throttle;

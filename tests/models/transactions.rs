@@ -7,7 +7,7 @@
 //! leader may finish a record at any time, so no timer is trusted.
 //!
 //! **In the code.** The steps are those of `quoring_api::transaction::Step`, which `shard/txn` applies. The
-//! gateway is `router/across/txn`, the leaders' work is `node/worker/transactions.rs`, and the cut is
+//! gateway is `router/across/txn`, the leaders' work is `worker/jobs/transactions.rs`, and the cut is
 //! `node/backup/cut.rs`.
 //!
 //! **Left out, and why that is sound.** Replication: a shard is its log. Further attempts: each has a new id,

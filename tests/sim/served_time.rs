@@ -251,3 +251,94 @@ fn sessions_get_their_time_back_in_a_shard_without_leases() {
         until_all_have_ended(world, observer)
     });
 }
+
+/// The time for which a lease of an hour can go without an empty entry, and the usual second, ms.
+const PAUSE_MS: u64 = 3_600_000 / 200 + MIN_OUTAGE_MS;
+
+/// Makes a lease and a session of an hour.
+fn start_long_timers(world: &mut World, rng: &mut StdRng) -> Result<(), Failure> {
+    let id = name(rng, |_| true);
+    grant(world, id.clone())?;
+    let mut spec = SessionSpec::default();
+    spec.ttl_ms = 3_600_000;
+    let create = Write::new(DATACENTER, Access::default(), Change::Create(id, spec.into()));
+    must(world, "a session", |router, deadline| async move { router.write_consul(create, deadline).await })
+        .map(drop)
+}
+
+/// Returns the leader's last index, and the start of the session's timer, which each refund moves on.
+fn index_and_start(world: &mut World) -> Result<(u64, u64), Failure> {
+    world.until("the shard serves", 30_000, |_| Ok(()), World::is_healthy)?;
+    world.ticks(2_000)?;
+    let leader = ShardReplica::of(world.leader(only_shard(world)).unwrap().1).unwrap();
+    let timers = consul::timers(&leader.view().unwrap(), leader.any_shard(), DATACENTER).unwrap();
+    Ok((leader.status().last, timers[0].1.0))
+}
+
+#[test]
+fn long_timers_need_few_entries_until_a_short_one_starts() {
+    play("long timers", 3, &one_shard(3), |world, seed| {
+        start_long_timers(world, &mut rng(seed, "long timers", 0))?;
+        world.ticks(30_000)?;
+        let (first, start) = index_and_start(world)?;
+        world.ticks(40_000)?;
+        let (last, later_start) = index_and_start(world)?;
+        if !(1..=5).contains(&(last - first)) || later_start > start + EARLY_MS {
+            return Err(violation(format!("{} entries, and {} ms back", last - first, later_start - start)));
+        }
+        scenario(world, seed, false)
+    });
+}
+
+#[test]
+fn long_timers_lose_little_in_an_outage_and_count_the_time_between() {
+    play("outages of long timers", 4, &one_shard(3), |world, seed| {
+        let mut rng = rng(seed, "outages of long timers", 0);
+        start_long_timers(world, &mut rng)?;
+        for round in 0..4 {
+            let (_, start) = index_and_start(world)?;
+            let calm_ms = rng.random_range(8_000..40_000);
+            world.ticks(calm_ms)?;
+            let began = world.now;
+            let (leader, _) = world.leader(only_shard(world)).unwrap();
+            let followers = world.workers().into_iter().filter(|place| *place != leader);
+            // Only an unused disk hides its outage for a whole pause.
+            let (outage_ms, loss_ms) = [(25_000, PAUSE_MS), (8_000, 4_000), (8_000, EARLY_MS), (0, 0)][round];
+            match round {
+                0 => followers.for_each(|place| world.nodes[place].disk.hung_until = began + outage_ms),
+                1 => followers.for_each(|place| world.pause(place, outage_ms)),
+                2 => {
+                    followers.chain([leader]).try_for_each(|it| world.crash(it, Crash::Killed, outage_ms))?
+                }
+                _ => world.crash(leader, Crash::Killed, 1_000)?,
+            }
+            world.ticks(outage_ms + 2_000)?;
+            let back_ms = index_and_start(world)?.1 - start;
+            if back_ms + loss_ms < outage_ms || back_ms > world.now - began + calm_ms / 2 {
+                return Err(violation(format!("round {round}: {back_ms} ms back, after {calm_ms} calm ms")));
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn empty_entries_end_with_the_last_long_lease() {
+    play("a revoked lease", 1, &one_shard(3), |world, seed| {
+        let lease = grant(world, name(&mut rng(seed, "a revoked lease", 0), |_| true))?;
+        let renewed = lease.clone();
+        must(world, "a renewal", |router, deadline| async move {
+            leases::renew(&router, (&renewed, 300_000), None, deadline).await
+        })?;
+        world.ticks(8_000)?;
+        must(world, "a revocation", |router, deadline| async move {
+            leases::revoke(&router, &lease, None, deadline).await
+        })?;
+        world.ticks(8_000)?;
+        let (_, leader) = world.leader(only_shard(world)).unwrap();
+        let before = leader.status().last;
+        world.ticks(10_000)?;
+        let entries = leader.status().last - before;
+        if entries > 1 { Err(violation(format!("{entries} entries without a lease"))) } else { Ok(()) }
+    });
+}

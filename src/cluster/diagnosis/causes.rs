@@ -39,7 +39,10 @@ fn explanation<'a>(finding: &Finding, earlier: &'a [Finding]) -> Option<&'a Find
     if let Some(twin) = earlier.iter().find(|it| it.remedy == finding.remedy) {
         return Some(twin);
     }
-    // These two name the nodes that suffer, and not those that have failed.
+    // These name the nodes that suffer, and not those that have failed.
+    if kinds::JOBS_FAILING.is(finding) {
+        return first_of(&[kinds::SHARDS_UNAVAILABLE, kinds::DISK_STALLED, kinds::DISK_FULL]);
+    }
     if kinds::REQUESTS_FAILING.is(finding) {
         return first_of(&[kinds::SHARDS_UNAVAILABLE, kinds::NO_COORDINATOR_LEADER, kinds::DISK_FULL]);
     }

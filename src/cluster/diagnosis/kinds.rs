@@ -71,6 +71,7 @@ kinds! {
     CERTIFICATE_EXPIRING = "certificate-expiring" Warning 0;
     CONNECTIONS_REFUSED = "connections-refused" Warning 0;
     LOG_LINES_DROPPED = "log-lines-dropped" Warning 0;
+    JOBS_FAILING = "jobs-failing" Warning 0;
     KEYSPACE_UNCONFIRMED = "keyspace-unconfirmed" Warning 0;
     CLIENT_CERTIFICATE_EXPIRING = "client-certificate-expiring" Warning 0;
     KEYSPACE_NEARLY_FULL = "keyspace-nearly-full" Warning 0;

@@ -263,6 +263,12 @@ pub(crate) async fn answer(
         Consistency::Linearizable => {
             trace::enter(Phase::Confirm);
             group.read_barrier_with(confirmation, deadline).await?;
+            // The time that an etcd lease has left is counted from the shard's last entry.
+            if let Added(AddedQuery::Etcd(etcd::Read { question: Question::Lease { .. }, .. })) = query
+                && group.holds().prelude.is_pausing()
+            {
+                Box::pin(group.commit_time(deadline)).await?;
+            }
             if group.locks().has_rows() {
                 Box::pin(waiting::read((&group, epoch), query, deadline)).await?;
             }

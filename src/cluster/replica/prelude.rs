@@ -22,6 +22,15 @@
 //! A new leader gives back all time since the last entry, unless its predecessor has handed over while it
 //! served. A leader also gives back what its time has gained on its monotonic clock. A refund that was not
 //! needed only delays the end of a dead lease.
+//!
+//! **While every timer is far from its end, the leader pauses between its empty entries.** In a pause, it
+//! vouches without a commit, but only while it hears a majority and no entry is under way. A pause is short
+//! enough for both properties:
+//!
+//! - Only a disk that hangs unused goes unnoticed, until the next entry. A pause is at most a 200th of the
+//!   least time left, so a lease with 50 minutes left loses at most 15 s and the usual second.
+//! - The next leader gives a begun pause back, although it was served. A pause is at most half the time since
+//!   the last outage, so most served time still counts, however often leaders change.
 
 use std::time::Duration;
 
@@ -49,13 +58,22 @@ use quoring_core::{
 use raft_store::random;
 use tokio::time::Instant;
 
-use super::codec::encode;
+use super::{codec::encode, signals::WrittenTimers};
 
 /// A leader that has not committed for this long has an outage.
 const MIN_OUTAGE: Duration = Duration::from_millis(MIN_OUTAGE_MS);
 
 /// The time without an entry after which a shard with timers needs an empty one.
 const TICK_INTERVAL: Duration = Duration::from_millis(350);
+
+/// The least time left is this many pauses between empty entries.
+const PAUSES_IN_TIME_LEFT: u64 = 200;
+
+/// A timer with no more time left allows no pause, milliseconds.
+pub(crate) const NEAR_END_MS: u64 = PAUSES_IN_TIME_LEFT * MIN_OUTAGE_MS;
+
+/// The longest pause. A shard with TTLs commits its time nearly as often anyway.
+const LONGEST_PAUSE: Duration = Duration::from_secs(20);
 
 /// The time for which a leader assumes that its shard still has a timer that it has seen.
 const TIMER_MEMORY: Duration = Duration::from_secs(5);
@@ -97,6 +115,8 @@ struct Leadership {
     is_refunding: bool,
     timers: Timers,
     tick_at: Instant,
+    /// The end of the last outage, or the beginning of the leadership.
+    calm_since: Instant,
     /// The time of the last outage that sessions did not get back, because of the cluster version.
     unrefunded_at: Option<Timestamp>,
 }
@@ -108,17 +128,10 @@ enum Timers {
     /// A search has begun at this moment.
     Searching(Instant),
     SeenAt(Instant),
+    /// None ends before this time, or one ends so soon that it allows no pause.
+    Until(Timestamp),
     /// The shard has none, so it needs neither empty entries nor refunds.
     Absent,
-}
-
-/// What a leader has to do for the timers of its shard.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Chore {
-    /// Commit an empty entry.
-    Tick,
-    /// Look for a timer, and report to [`Prelude::end_search`] with this moment.
-    Search(Instant),
 }
 
 impl Known {
@@ -135,6 +148,7 @@ impl Known {
                 is_refunding: false,
                 timers: Timers::Unknown,
                 tick_at: now,
+                calm_since: now,
                 unrefunded_at: None,
             };
             new.owe(if announced.is_some() { 0 } else { u64::MAX }, 0);
@@ -161,6 +175,9 @@ impl Leadership {
     fn owe(&mut self, unserved_ms: u64, unproven_ms: u64) {
         if (unserved_ms, unproven_ms) == (0, 0) || self.timers == Timers::Absent {
             return;
+        }
+        if unserved_ms > 0 {
+            self.calm_since = Instant::now();
         }
         let earlier = self.owed.map_or((0, 0), |owed| (owed.unserved_ms, owed.pause.unproven_ms));
         let unserved_ms = unserved_ms.saturating_add(earlier.0);
@@ -229,25 +246,31 @@ impl Prelude {
         }
     }
 
-    /// Notes that the applied entries can be read, and how many timers they have written.
-    pub(super) fn note_written(&self, timers: u32) {
+    /// Notes that the applied entries can be read, and which timers they have written.
+    pub(super) fn note_written(&self, timers: WrittenTimers) {
         let Some(leader) = &mut self.0.lock().leadership else { return };
         if std::mem::take(&mut leader.is_refunding) {
             let [included, most] = [Duration::from_micros(REFUND_US_PER_TIMER), MAX_REFUND_TIME_PER_TIMER]
-                .map(|each| leader.vouched_until + each * timers);
+                .map(|each| leader.vouched_until + each * timers.count);
             leader.vouched_until = (Instant::now() + MIN_OUTAGE).clamp(included, most);
         }
-        if timers > 0 {
-            leader.timers = Timers::SeenAt(Instant::now());
-        }
+        leader.timers = match (leader.timers, timers.first_end) {
+            (Timers::Until(first), Some(end)) => Timers::Until(first.min(end)),
+            (_, Some(_)) if timers.count > 0 => Timers::SeenAt(Instant::now()),
+            (known, _) => known,
+        };
     }
 
     /// Notes a proposal that may start a timer. An outage may come between the proposal and its commit.
     pub(super) fn expect_timer(&self) {
         let (Some(leader), now) = (&mut self.0.lock().leadership, Instant::now()) else { return };
-        if std::mem::replace(&mut leader.timers, Timers::SeenAt(now)) == Timers::Absent {
-            leader.vouched_until = now + MIN_OUTAGE;
+        match leader.timers {
+            // Its entry ends a pause.
+            Timers::Until(_) => return,
+            Timers::Absent => leader.vouched_until = now + MIN_OUTAGE,
+            Timers::Unknown | Timers::Searching(_) | Timers::SeenAt(_) => {}
         }
+        leader.timers = Timers::SeenAt(now);
     }
 
     /// Returns the commands for an entry that is made now.
@@ -278,33 +301,59 @@ impl Prelude {
             .collect()
     }
 
-    /// Returns what is due at a leader that has applied all entries of earlier terms. Call it several times a
-    /// second.
-    pub(crate) fn next_chore(&self, term: u64) -> Option<Chore> {
-        let (mut known, now) = (self.0.lock(), Instant::now());
+    /// Returns whether a leader that has applied all entries of earlier terms has to commit an empty entry.
+    /// Call it several times a second. The leader `is_quiet` if it hears a majority, and has applied its log.
+    pub(crate) fn needs_tick(&self, term: u64, at: Timestamp, is_quiet: bool) -> bool {
+        let mut known = self.0.lock();
+        let now = Instant::now();
         let leader = known.lead(term, now);
         match leader.timers {
-            Timers::Absent => None,
-            Timers::SeenAt(_) | Timers::Searching(_) if leader.tick_at <= now => {
-                leader.tick_at = now + TICK_INTERVAL;
-                Some(Chore::Tick)
+            Timers::Absent | Timers::Unknown => return false,
+            Timers::Until(end) if end.0.saturating_sub(at.0) <= NEAR_END_MS => {
+                leader.timers = Timers::SeenAt(now)
             }
-            Timers::Searching(_) => None,
+            Timers::Until(end) if is_quiet && leader.owed.is_none() && !leader.is_stalled() => {
+                let by_timers = Duration::from_millis((end.0 - at.0) / PAUSES_IN_TIME_LEFT);
+                let pause = LONGEST_PAUSE.min(by_timers).min((leader.tick_at - leader.calm_since) / 2);
+                if now + TICK_INTERVAL < leader.tick_at + pause {
+                    leader.vouched_until = leader.vouched_until.max(now + MIN_OUTAGE);
+                    return false;
+                }
+            }
+            Timers::Until(_) | Timers::SeenAt(_) | Timers::Searching(_) => {}
+        }
+        leader.tick_at <= now
+    }
+
+    /// Returns whether the time of the shard lags behind, because its leader pauses.
+    pub(super) fn is_pausing(&self) -> bool {
+        let is_pausing =
+            |it: &Leadership| matches!(it.timers, Timers::Until(_)) && it.tick_at <= Instant::now();
+        self.0.lock().leadership.as_ref().is_some_and(is_pausing)
+    }
+
+    /// Begins a search for timers if one is due, and returns its moment for [`Prelude::end_search`].
+    pub(crate) fn begin_search(&self, term: u64) -> Option<Instant> {
+        let mut known = self.0.lock();
+        let now = Instant::now();
+        let leader = known.lead(term, now);
+        match leader.timers {
+            Timers::Absent | Timers::Searching(_) | Timers::Until(_) => None,
             // A search would miss a timer whose entry hangs.
             Timers::SeenAt(seen) if now - seen < TIMER_MEMORY || leader.is_stalled() => None,
             Timers::SeenAt(_) | Timers::Unknown => {
                 leader.timers = Timers::Searching(now);
-                Some(Chore::Search(now))
+                Some(now)
             }
         }
     }
 
-    /// Notes the result of a search, unless a timer was written since the search began.
-    pub(crate) fn end_search(&self, began: Instant, is_found: bool) {
+    /// Notes the first end that a search has found, unless a timer was written since the search began.
+    pub(crate) fn end_search(&self, began: Instant, first_end: Option<Timestamp>) {
         let mut known = self.0.lock();
         if let Some(leader) = known.leadership.as_mut().filter(|it| it.timers == Timers::Searching(began)) {
-            leader.timers = if is_found { Timers::SeenAt(Instant::now()) } else { Timers::Absent };
-            leader.owed.take_if(|_| !is_found);
+            leader.timers = first_end.map_or(Timers::Absent, Timers::Until);
+            leader.owed.take_if(|_| first_end.is_none());
         }
     }
 
@@ -359,7 +408,7 @@ mod tests {
     fn apply(prelude: &Prelude, resume: Option<Resume>) -> Option<(u64, u64)> {
         prelude.note_commit();
         resume.inspect(|resume| prelude.note_applied(&AddedProposal::Resume(*resume)));
-        prelude.note_written(0);
+        prelude.note_written(WrittenTimers::default());
         resume.map(|resume| (resume.unserved_ms, resume.pause.unproven_ms))
     }
 
@@ -406,7 +455,7 @@ mod tests {
             prelude.note_commit();
             prelude.note_applied(&AddedProposal::Resume(resume));
             advance(4 * MIN_OUTAGE).await;
-            prelude.note_written(timers);
+            prelude.note_written(WrittenTimers { count: timers, first_end: None });
             assert_eq!(settle(&prelude, 1, 4_000), owed);
         }
     }
@@ -414,16 +463,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_shard_with_timers_needs_entries() {
         let prelude = Prelude::default();
-        let Some(Chore::Search(began)) = prelude.next_chore(1) else { panic!("a new leader searches") };
-        prelude.end_search(began, false);
+        let due = || (prelude.needs_tick(1, Timestamp(0), true), prelude.begin_search(1));
+        let began = prelude.begin_search(1).expect("a new leader searches");
+        prelude.end_search(began, None);
         advance(TIMER_MEMORY).await;
-        assert_eq!((prelude.next_chore(1), settle(&prelude, 1, 0)), (None, None));
+        assert_eq!((due(), settle(&prelude, 1, 0)), ((false, None), None));
         prelude.expect_timer();
-        prelude.end_search(began, false);
+        prelude.end_search(began, None);
+        assert_eq!(due(), (false, None));
         advance(TICK_INTERVAL).await;
-        assert_eq!([(); 2].map(|()| prelude.next_chore(1)), [Some(Chore::Tick), None]);
+        assert_eq!(due(), (true, None));
         advance(TIMER_MEMORY - TICK_INTERVAL).await;
-        assert_eq!([(); 2].map(|()| prelude.next_chore(1)), [Some(Chore::Tick), None]);
+        assert_eq!(due(), (true, None));
         apply(&prelude, None);
         assert_eq!(settle(&prelude, 1, 0), Some((4_000, 0)), "the grant of the first lease has hung");
     }

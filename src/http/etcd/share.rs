@@ -21,10 +21,7 @@ use super::{
     status::{CODES, Code, Status},
 };
 use crate::{
-    cluster::router::{
-        Router,
-        etcd::{Keyspace, rest_after},
-    },
+    cluster::router::{Router, etcd::Keyspace},
     http::{context::Gateway, keyspace_tokens::TABLE_PREFIX, wait_limits::WaitLimits},
     runtime::{
         memory::{
@@ -32,6 +29,7 @@ use crate::{
             budgets::{BODY_BUDGET, Budget, EVENT_BUDGET, RESPONSE_BUDGET},
         },
         metrics::{ETCD_REQUESTS_TOTAL, ETCD_WATCHES},
+        rest::Rest,
     },
 };
 
@@ -170,7 +168,7 @@ pub(super) struct WideWrite<'s> {
 
 impl Drop for WideWrite<'_> {
     fn drop(&mut self) {
-        *self.next = Instant::now() + rest_after(self.began.elapsed());
+        *self.next = Instant::now() + Rest::WideWrite.after(self.began.elapsed());
     }
 }
 

@@ -1,7 +1,7 @@
-//! The faults of this node that show at once, without any measuring: why it is unready, a full disk, and
-//! files that would keep it from starting.
+//! The faults of this node that show at once, without any measuring: why it is unready, a full disk, files
+//! that would keep it from starting, and jobs that keep failing.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use indicatif::HumanBytes;
 use quoring_api::{
@@ -12,8 +12,8 @@ use quoring_api::{
 use crate::{
     cluster::diagnosis::{
         kinds::{
-            CANNOT_RESTART, CLOCK_WRONG, DISK_FULL, DISK_STALLED, Kind, NODE_NOT_READY, REPLICA_DIVERGED,
-            STORE_DAMAGED,
+            CANNOT_RESTART, CLOCK_WRONG, DISK_FULL, DISK_STALLED, JOBS_FAILING, Kind, NODE_NOT_READY,
+            REPLICA_DIVERGED, STORE_DAMAGED,
         },
         words,
     },
@@ -68,7 +68,20 @@ fn other_coordinators(roles: &Roles) -> String {
 
 pub(in crate::node) fn present(roles: &Roles) -> Vec<Finding> {
     let unready = roles.ready().err().map(|reason| of_unreadiness(roles, &reason));
-    [unready, of_full_disk(roles), of_start_obstacle(roles)].into_iter().flatten().collect()
+    [unready, of_full_disk(roles), of_start_obstacle(roles), of_jobs(roles)].into_iter().flatten().collect()
+}
+
+fn of_jobs(roles: &Roles) -> Option<Finding> {
+    let failing = roles.worker.as_ref()?.jobs.failures.lasting();
+    let (_, error) = failing.first()?;
+    let tasks = words::list(failing.iter().map(|(id, _)| id.name).collect::<BTreeSet<_>>());
+    let shards = Vec::from_iter(failing.iter().map(|(id, _)| id.shard).collect::<BTreeSet<_>>());
+    let detail =
+        format!("{} keeps failing to {tasks} in {}: {error}", roles.node.name(), words::shards(&shards));
+    let remedy = "resolve any finding about shards or disks; the node tries again by itself".to_owned();
+    let mut finding = own(&roles.node, JOBS_FAILING, detail, remedy);
+    finding.shards = shards;
+    Some(finding)
 }
 
 fn health_command(roles: &Roles) -> String {

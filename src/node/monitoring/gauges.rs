@@ -124,7 +124,7 @@ fn update_groups(node: &Node) {
     let led_shards = || led().cloned().filter_map(ShardReplica::of);
     let ahead = led_shards().filter(|shard| shard.time_ahead_ms() > 0);
     gauge!(name::SHARDS_AHEAD).set(ahead.count() as f64);
-    gauge!(name::SHARDS_INDEXING).set(worker::names::incomplete(node).len() as f64);
+    gauge!(name::SHARDS_INDEXING).set(worker::jobs::names::incomplete(node).len() as f64);
     if let Some(map) = node.router.map() {
         let split = || map.shards.values().filter(|shard| shard.parent.is_some());
         gauge!(name::SHARDS_SPLIT).set(split().count() as f64);
@@ -139,6 +139,7 @@ fn update_groups(node: &Node) {
     gauge!(name::WATCH_CACHE_BYTES).set(node.router.feeds().cached_bytes() as f64);
     gauge!(name::MEMORY_LIMIT_BYTES).set(budgets::node_memory_bytes() as f64);
     gauge!(name::LEASES_UNREAPED).increment(0.0);
+    gauge!(name::JOBS_FAILING).increment(0.0);
     gauge!(name::PINS).set(node.pins().count() as f64);
 
     let readings: Vec<_> = led().map(|group| replica::reading(group)).collect();

@@ -1,4 +1,4 @@
-//! Background maintenance of the groups on this node: compacts their logs, reclaims expired data, and notices
+//! Background maintenance of the groups on this node: compacts their logs, measures their sizes, and notices
 //! when a group or the store has failed.
 
 use std::{
@@ -6,9 +6,6 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::join_all;
-use quoring_api::error::Error;
-use quoring_core::shard::machine::needs_maintenance;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
@@ -38,32 +35,14 @@ const SLOW_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of orphaned cell ranges, which belong to no shard any more, to remove per round.
 const MAX_ORPHAN_RANGES: usize = 256;
 
-/// Time limit for one log entry that reclaims expired data.
-const RECLAIM_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Maximum time that one shard spends on reclaiming in one round. The expiries of other shards wait that
-/// long.
-const RECLAIM_ROUND: Duration = Duration::from_secs(1);
-
-/// Measures the shards led here and reclaims their expired data, as long as the node runs.
+/// Measures the shards led here, as long as the node runs.
 pub(in crate::node) async fn run(node: Arc<Node>) {
-    let (mut measured, mut has_backlog) = (Instant::now(), false);
     while !node.is_stopping() {
-        if !has_backlog {
-            sleep(MAINTENANCE_INTERVAL).await;
-        }
+        sleep(MAINTENANCE_INTERVAL).await;
         let groups: Vec<_> =
             ShardReplica::all(&node.host).into_iter().filter(|group| group.is_leader()).collect();
-        if measured.elapsed() >= MAINTENANCE_INTERVAL {
-            measure(&node, groups.clone()).await;
-            groups.iter().for_each(warn_if_ahead);
-            measured = Instant::now();
-        }
-        has_backlog = false;
-        for result in join_all(groups.into_iter().map(reclaim)).await {
-            has_backlog |=
-                result.inspect_err(|error| tracing::debug!(%error, "reclaim expired data")) == Ok(true);
-        }
+        groups.iter().for_each(warn_if_ahead);
+        measure(&node, groups).await;
     }
 }
 
@@ -128,30 +107,6 @@ fn warn_if_ahead(group: &ShardReplica) {
         tracing::warn!(shard = %group.id(), ahead_ms, "the time of a shard is ahead; POST \
             /cluster/shards/ID/time sets it back");
     }
-}
-
-/// Reclaims the space of expired data, also in shards without writes. It proposes one entry at a time and
-/// pauses after each for as long as the entry took, so clients get the larger share of the shard's time.
-/// Returns whether the round was too short.
-async fn reclaim(group: ShardReplica) -> Result<bool, Error> {
-    let end = Instant::now() + RECLAIM_ROUND;
-    while needs_maintenance_now(&group)? {
-        let began = Instant::now();
-        if began >= end {
-            return Ok(true);
-        }
-        group.maintain(began + RECLAIM_TIMEOUT).await?;
-        sleep(began.elapsed()).await;
-    }
-    Ok(false)
-}
-
-fn needs_maintenance_now(group: &ShardReplica) -> Result<bool, Error> {
-    let (Some(now), true) = (group.stamp(), group.is_leader()) else {
-        return Ok(false);
-    };
-    needs_maintenance(&group.view()?, group.any_shard(), now)
-        .map_err(|fatal| Error::Unavailable(fatal.to_string()))
 }
 
 /// Returns the reason why the node cannot continue, once there is one: its store has failed, or one of its

@@ -9,6 +9,7 @@ use quoring_api::{error::Error, ids::WorkerId};
 use quoring_core::config::{Address, WorkerRole};
 use tokio::sync::watch;
 
+use super::jobs::runner::Runner;
 use crate::{
     cluster::peer::Peer,
     node::{coordinator::state::Coordinator, not_ready::Readiness, state::Node},
@@ -20,6 +21,7 @@ pub(crate) struct Worker {
     pub(in crate::node) node: Arc<Node>,
     pub(in crate::node) readiness: Readiness,
     pub(in crate::node) tasks: Tasks,
+    pub(in crate::node) jobs: Arc<Runner>,
     pub(super) id: WorkerId,
     /// The coordinator's part of the same node, if it has one.
     pub(super) coordinator: Option<Arc<Coordinator>>,
@@ -39,10 +41,12 @@ impl Worker {
         role: WorkerRole,
         coordinator: Option<Arc<Coordinator>>,
     ) -> Arc<Self> {
+        let tasks = Tasks::new("worker");
         Arc::new(Self {
+            jobs: Runner::new(node.clone(), tasks.clone()),
             node,
             readiness: Readiness::default(),
-            tasks: Tasks::new("worker"),
+            tasks,
             id,
             coordinator,
             zone: role.zone,

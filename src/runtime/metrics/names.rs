@@ -242,6 +242,10 @@ table! {
         "Consul sessions that this node has ended as their shard's leader, because nobody renewed them.";
     Gauge LEASES_UNREAPED = "quoring_leases_unreaped"
         "Ended leases in the shards that this node leads whose cells could not be removed lately.";
+    Counter JOB_FAILURES_TOTAL = "quoring_job_failures_total"
+        "Failed steps of background jobs in the shards that this node leads, by task.";
+    Gauge JOBS_FAILING = "quoring_jobs_failing"
+        "Background jobs in the shards that this node leads that have kept failing for 30 s.";
     Counter LOCKS_GRANTED_TOTAL = "quoring_locks_granted_total"
         "Requests for a lock that this node has granted.";
     Counter ETCD_REQUESTS_TOTAL = "quoring_etcd_requests_total"

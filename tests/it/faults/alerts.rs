@@ -382,6 +382,13 @@ impl Drill {
         })
         .await;
 
+        decided(self.gateway().call("POST", "/leases?ttl=100s")).await.is(201);
+        let second_leads = second.http().get("/metrics").await.text().contains("\nquoring_raft_groups_led 1");
+        let of_follower = &self.disks[if second_leads { 2 } else { 1 }];
+        of_follower.hang();
+        eventually("jobs fail", 2 * HEAL, async || self.check_firing("JobsFailing", None).await).await;
+        of_follower.heal();
+
         // Each request that fails takes all of its time.
         self.cluster.shorten_timeout("1s").await;
         second.kill();

@@ -248,6 +248,12 @@ impl Group {
         self.liveness.lost_quorum(self)
     }
 
+    /// Returns whether this leader has applied its whole log, and hears a majority.
+    pub(crate) fn is_quiet(&self) -> bool {
+        let applied = self.reader.applied().map(|id| id.index);
+        self.metrics(|metrics| metrics.last_log_index <= applied) && !self.has_lost_quorum()
+    }
+
     /// Returns the term in which this replica believes that it leads.
     pub fn leader_term(&self) -> Option<u64> {
         self.metrics(|metrics| self.leads(metrics).then_some(metrics.current_term))

@@ -2,10 +2,9 @@
 
 mod follow;
 mod keyspace;
-mod pace;
 mod watches;
 
-pub(crate) use self::{follow::HISTORY_PAGE_BYTES, pace::rest_after};
+pub(crate) use self::follow::HISTORY_PAGE_BYTES;
 pub use self::{
     keyspace::Keyspace,
     watches::{Notice, Order, WatchSpec, Watches},

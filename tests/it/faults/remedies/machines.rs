@@ -8,7 +8,7 @@ use rustix::{
 };
 
 use super::site::Site;
-use crate::harness::{Disk, Raw, Role, Spec, WallClock, can_mount, decided, quoring};
+use crate::harness::{Disk, HEAL, Raw, Role, Spec, WallClock, can_mount, decided, eventually, quoring};
 
 /// Limit on the descriptors of one worker.
 const DESCRIPTORS: usize = 320;
@@ -121,6 +121,20 @@ async fn neglected_machines_are_repaired() {
     }
     site.until_passes("put slow x").await;
     site.skip_an_hour();
+    site.until_all_gone().await;
+}
+
+#[tokio::test]
+#[ignore = "waits for a job to keep failing: .ci/test release"]
+async fn jobs_recover_with_their_shard() {
+    let mut site = Site::unstarted("remedy-jobs", Spec { shards: 1, ..Spec::three_workers() }).await;
+    let disk = Disk::new(&site.cluster.dir.path().join("disk"));
+    site.cluster.nodes[1..].iter_mut().for_each(|worker| worker.add_command_prefix(disk.command_prefix()));
+    site.open().await;
+    decided(site.node(0).http().call("POST", "/leases?ttl=100s").bearer(&site.token())).await.is(201);
+    disk.hang();
+    eventually("jobs fail", 2 * HEAL, async || site.check("JobsFailing", 1, None).await).await;
+    disk.heal();
     site.until_all_gone().await;
 }
 

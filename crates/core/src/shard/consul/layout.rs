@@ -123,6 +123,11 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Fatal> {
     format::decode::<FORMAT, _>(bytes).map_err(|error| Fatal(format!("read a Consul record: {error}")))
 }
 
+/// Decodes the value of a session's renewal.
+pub(in crate::shard) fn renewal_ttl_ms(value: &[u8]) -> Result<u64, Fatal> {
+    decode(value)
+}
+
 /// The place of a datacenter's cells.
 pub(super) struct Row {
     pub(super) position: Position,

@@ -52,7 +52,7 @@ pub use self::{
     sweep::needs_sweep,
 };
 pub(super) use self::{
-    layout::{AFTER_COLUMNS, RENEWAL_COLUMNS, is_column, is_logged},
+    layout::{AFTER_COLUMNS, RENEWAL_COLUMNS, is_column, is_logged, renewal_ttl_ms},
     write::apply,
 };
 

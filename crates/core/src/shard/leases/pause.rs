@@ -39,7 +39,7 @@ use quoring_api::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::walk::walk_timers;
+use super::{timers::first_end, walk::walk_timers};
 use crate::shard::{
     AnyShard,
     cell::{self, Header},
@@ -212,12 +212,7 @@ pub(in crate::shard) fn renewed(header: Header<'_>, now: Timestamp) -> Bytes {
 
 /// Returns whether a shard has a live lease, or a session with a TTL.
 pub fn has_timers(view: &impl View, shard: AnyShard) -> Result<bool, Fatal> {
-    let (meta, mut is_found) = (Meta::read(view, shard)?, false);
-    walk_timers(view, meta.key_range.unwrap_or(KeyRange::FULL), |_, _, bytes| {
-        is_found = cell::read(bytes)?.0.is_live(meta.last_time);
-        Ok(if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-    })?;
-    Ok(is_found)
+    Ok(first_end(view, shard, Timestamp(u64::MAX))?.is_some())
 }
 
 fn prolong(state: &mut impl State, shard: AnyShard, meta: &mut Meta, refund: Refund) -> Result<(), Fatal> {

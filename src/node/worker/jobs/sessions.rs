@@ -6,41 +6,32 @@
 //! session ends only after its shard has served for twice its TTL**, however long that proposal takes to
 //! commit.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
 use quoring_api::{command::Timestamp, error::Error, format::ClusterVersion};
 use quoring_core::{
     coordinator::clock_skew::MAX_CLOCK_SKEW_MS,
     shard::{
-        self,
         consul::{self, Access, Answer, Change, Renewal, Write},
+        last_time,
         leases::MAX_DRIFT_MS,
-        view::Fatal,
     },
 };
-use tokio::time::Instant;
 
-use crate::{
-    cluster::{replica::ShardReplica, router::Router},
-    runtime::{metrics::CONSUL_SESSIONS_EXPIRED_TOTAL, tasks::spawn_blocking},
-};
+use super::runner::{Led, step_deadline};
+use crate::runtime::metrics::CONSUL_SESSIONS_EXPIRED_TOTAL;
 
 /// A session ends after this many TTLs without a renewal. Clients of Consul count on the factor.
 const TTL_FACTOR: u64 = 2;
 /// The most sessions of a datacenter whose end one round proposes.
 const MAX_EXPIRIES_PER_ROUND: usize = 1_024;
-/// Time limit for the end of a session. A later round then proposes it again.
-const EXPIRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Ends the sessions that are overdue in a datacenter, which the settings have named since `served_since`.
-pub(super) async fn expire(
-    router: &Router,
-    group: &ShardReplica,
-    datacenter: &str,
-    served_since: Timestamp,
-) -> Result<(), Error> {
-    let (timers, now) = read_timers(group, datacenter).await?;
+pub(super) async fn expire(shard: &Led, datacenter: &str, served_since: Timestamp) -> Result<(), Error> {
+    let name = datacenter.to_owned();
+    let read = shard.read(move |view, own| Ok((consul::timers(view, own, &name)?, last_time(view, own)?)));
+    let (timers, now) = read.await?;
+    let group = &shard.group;
+    let router = shard.router();
     // This comes after the read, so it covers every outage before `now`.
     let floor = |term| group.holds().prelude.session_floor(group.cluster_version(), term);
     let Some(floor) = group.leader_term().and_then(floor) else { return Ok(()) };
@@ -59,7 +50,7 @@ pub(super) async fn expire(
         }
         (at.max(floor).0 + TTL_FACTOR * ttl_ms + MAX_DRIFT_MS <= now.0).then_some(Change::Expire(id, version))
     };
-    let deadline = Instant::now() + EXPIRY_TIMEOUT;
+    let deadline = step_deadline();
     let propose = |change: Change| async move {
         let is_end = matches!(change, Change::Expire(..));
         let answer = router.write_consul(Write::new(datacenter, Access::default(), change), deadline).await?;
@@ -70,16 +61,4 @@ pub(super) async fn expire(
     };
     let changes: Vec<_> = timers.into_iter().filter_map(change).take(MAX_EXPIRIES_PER_ROUND).collect();
     join_all(changes.into_iter().map(propose)).await.into_iter().collect()
-}
-
-/// Returns the timers, and the shard's time in the same state. It takes no permit for scans: a leader that
-/// waited behind its clients' scans would never end a session.
-async fn read_timers(
-    group: &ShardReplica,
-    datacenter: &str,
-) -> Result<(Vec<(Renewal, Timestamp)>, Timestamp), Error> {
-    let (view, shard, datacenter) = (group.view()?, group.any_shard(), datacenter.to_owned());
-    let read = move || Ok((consul::timers(&view, shard, &datacenter)?, shard::last_time(&view, shard)?));
-    let read = spawn_blocking(read).await.map_err(|error| Error::Unavailable(error.to_string()))?;
-    read.map_err(|Fatal(why)| Error::Unavailable(why))
 }
