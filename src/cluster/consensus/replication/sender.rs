@@ -14,7 +14,7 @@ use futures_util::{
 use openraft::{
     OptionalSend, RaftNetworkFactory, RaftNetworkV2,
     base::{BoxFuture, BoxStream},
-    errors::{NetworkError, ReplicationClosed, StreamingError, Unreachable},
+    errors::{ReplicationClosed, StreamingError, Unreachable},
     network::{RPCOption, stream_append_sequential},
     raft::{TransferLeaderRequest, TransferLeaderResponse},
 };
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use super::{
     ahead::{Append, Outbox},
-    session::{Session, open, rpc_error},
+    session::{Session, open, outrun_error, rpc_error},
     signals::Signals,
 };
 use crate::{
@@ -111,10 +111,6 @@ impl Sender {
         let deadline = Instant::now() + CONTROL_TIMEOUT;
         open(self.links.call(&self.to, ConnectionClass::Control, method, body, deadline).await)
     }
-}
-
-fn outrun_error() -> RpcError {
-    NetworkError::from_string("the entries that the member lacks are purged, or its disk is full").into()
 }
 
 impl RaftNetworkV2<TypeConfig> for Sender {

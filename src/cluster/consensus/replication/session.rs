@@ -29,6 +29,10 @@ const MAX_APPENDS_IN_FLIGHT: usize = 32;
 /// Maximum number of entries whose confirmation is delayed. With more, a member would not count as caught up.
 const MAX_DEFERRED_ENTRIES: u64 = CAUGHT_UP_ENTRIES / 2;
 
+/// A stream that omits committed entries in this many requests in a row was overtaken by a purge. openraft
+/// would ask the log for those entries for ever, so the session fails, and the member gets a snapshot.
+const STARVED_REQUESTS: u32 = 3;
+
 /// Timeout of an append, from when it was sent or a large frame on the connection last made progress:
 /// megabytes may take minutes. openraft suggests the heartbeat interval, but a leader's liveness does not
 /// depend on either: heartbeats are sent separately.
@@ -63,6 +67,8 @@ pub(super) struct Session {
     /// The newest log id that was sent. A notice may follow it before the member has answered, because the
     /// session is ordered and ends at a rejection. After `matched`, a notice could commit no later entry.
     sent_last: Option<LogId>,
+    /// The latest requests in a row that had no entries, although committed ones were still to be sent.
+    starved: u32,
     /// The leader's vote.
     vote: Vote,
     /// The last committed log id, as far as openraft has announced it.
@@ -99,6 +105,7 @@ impl Session {
             late: Box::pin(sleep_until(now + APPEND_TIMEOUT)),
             matched: None,
             sent_last: None,
+            starved: 0,
             vote,
             committed: None,
             sent_commit: None,
@@ -117,6 +124,9 @@ impl Session {
         requests: &mut Option<impl Stream<Item = Append> + Unpin>,
     ) -> Option<Result<AppendResult, RpcError>> {
         loop {
+            if self.starved >= STARVED_REQUESTS {
+                return Some(Err(outrun_error()));
+            }
             let may_send = self.unanswered.len() < MAX_APPENDS_IN_FLIGHT;
             let more = requests.is_some();
             if !more && self.unanswered.is_empty() {
@@ -179,6 +189,8 @@ impl Session {
         let Append { mut request, gaps } = append;
         self.vote = request.vote;
         self.committed = self.committed.max(request.leader_commit);
+        let is_starved = request.entries.is_empty() && request.prev_log_id < request.leader_commit;
+        self.starved = if is_starved { self.starved + 1 } else { 0 };
         let is_notice =
             request.entries.is_empty() && self.matched.is_some() && request.prev_log_id <= self.sent_last;
         if is_notice {
@@ -260,6 +272,10 @@ async fn next_of<S: Stream<Item = Append> + Unpin>(requests: &mut Option<S>) -> 
         Some(requests) => requests.next().await,
         None => pending().await,
     }
+}
+
+pub(super) fn outrun_error() -> RpcError {
+    NetworkError::from_string("the entries that the member lacks are purged, or its disk is full").into()
 }
 
 pub(super) fn rpc_error(error: &CallError) -> RpcError {
@@ -365,8 +381,8 @@ mod tests {
                 let mut session =
                     Session::new(GROUP, &Signals::default(), conn, raft_store::types::leader_vote(1, 1));
                 let mut stream = Some(stream::poll_fn(move |cx| asked.poll_recv(cx)).map(Append::from));
-                while let Some(answer) = session.next(&mut stream).await {
-                    tell.send(answer.unwrap().unwrap()).unwrap();
+                while let Some(Ok(answer)) = session.next(&mut stream).await {
+                    tell.send(answer.unwrap()).unwrap();
                 }
             });
             Self { requests, answers, got }
@@ -419,6 +435,15 @@ mod tests {
         }
         let notice = leader.got.recv().await.unwrap();
         assert_eq!((notice.prev_log_id, notice.leader_commit), (id(4), id(4)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stream_whose_entries_are_purged_fails() {
+        let mut leader = Leader::new();
+        leader.ask(0, 1, 0);
+        assert_eq!(leader.answers.recv().await, Some(id(1)));
+        (0..STARVED_REQUESTS).for_each(|_| leader.ask(1, 0, 9));
+        assert_eq!(leader.answers.recv().await, None);
     }
 
     #[tokio::test(start_paused = true)]
