@@ -66,6 +66,15 @@ mod tests {
     use crate::config::ExtendedConfig;
 
     #[test]
+    fn a_restore_confirms_no_keyspace() {
+        let new = ExtendedConfig::parse_for_node(Path::new(""), "[cluster]").unwrap().cluster;
+        let mut old = new.clone();
+        old.keyspaces.unconfirmed.extend(["host-2".to_owned()]);
+        let restored = new.restored(&old.for_backup(), &[]).unwrap();
+        assert_eq!(restored.keyspaces.unconfirmed, old.keyspaces.unconfirmed);
+    }
+
+    #[test]
     fn the_backup_decides_what_the_operator_has_left_open() {
         let backup = json!({"partitioner": "folders", "consul_datacenters": ["prod"], "max_value": "32MiB", "replication": 5});
         let restored = |text: &str| {

@@ -163,3 +163,14 @@ fn a_batch_takes_effect_on_its_epoch_whole_or_not_at_all() {
     assert_eq!([1, 2, 3].map(|n| state.worker(&w(n)).unwrap().1.draining), [true, true, false]);
     assert_eq!(changed.iter().count(), 3, "the header and two workers");
 }
+
+#[test]
+fn a_change_that_needs_a_full_disk_for_its_majority_is_risky() {
+    let mut model = cluster(4, 3, "abca");
+    model.worker(2).room_bytes = Some(0);
+    for is_alive in [true, false] {
+        model.worker(1).alive = is_alive;
+        let risks = model.what_if(None, &[Operation::Drain(w(1))]).unwrap().risks;
+        assert_eq!(risks.iter().any(|risk| risk.contains("would need a full disk")), !is_alive, "{risks:?}");
+    }
+}
