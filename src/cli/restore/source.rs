@@ -142,6 +142,9 @@ async fn open_newest(from: &Location, mut wanted: Wanted<'_>, own: Option<Own>) 
         Choice::One(place) => Backup::open(&place, wanted.key).await.map_err(|error| {
             let why = match error {
                 Error::Foreign => "the backup was deleted".to_owned(),
+                Error::Base(base, cause) if *cause == Error::Foreign => {
+                    format!("its base {base} was deleted")
+                }
                 error => error.to_string(),
             };
             failed(format!("{place}: {why}; `quoring backup list DEST` shows the others"))

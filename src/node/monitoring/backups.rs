@@ -101,8 +101,8 @@ fn gap(Report { to, gaps, .. }: &Report) -> Option<(String, String)> {
     let (count, first, last) = (words::counted(gaps.len(), "backup"), gaps.first()?, gaps.last()?);
     let names = if first == last { first.to_string() } else { format!("from {first} to {last}") };
     let remedy = format!(
-        "stop what deletes the files, such as a lifecycle rule, and put back what `quoring backup list {}` \
-         misses; to give those backups up, run `quoring backup schedule --confirm gap`",
+        "stop what deletes the files, such as a lifecycle rule, and put them back; to see which are lost, run \
+         `quoring backup list {}`; to give those backups up, run `quoring backup schedule --confirm gap`",
         shell::quote(to)
     );
     Some((

@@ -9,8 +9,9 @@ use serde_json::Value;
 
 use super::schedules::{back_up, folder, run, stored, until};
 use crate::harness::{
-    Cluster, HEAL, Spec, decided, eventually,
+    Cluster, HEAL, Spec, decided, eventually, find_tool,
     findings::{until_event, until_gone, until_named},
+    free_port, start_tool,
 };
 
 async fn start(name: &str) -> Cluster {
@@ -76,7 +77,7 @@ async fn the_operator_sees_what_can_be_restored() {
     let base = folder(&json(&cluster, "backup schedule to --now").await["last_good"]["to"]);
     assert_eq!(folder(&back_up(&cluster).await["base"]), base);
     fs::remove_dir_all(&base).unwrap();
-    run(&cluster, "backup verify to --at now").await.exits(1);
+    run(&cluster, "backup verify to --at now").await.exits(1).names("was deleted");
     let whole = back_up(&cluster).await;
     let listed = json(&cluster, "backup list to").await;
     let chains: Vec<_> = listed["backups"].as_array().unwrap().iter().map(|it| &it["chain"]).collect();
@@ -121,4 +122,26 @@ async fn a_destination_may_move_and_lose_its_mark_but_not_its_newest_backup() {
     [unlabelled, newest].iter().for_each(|folder| fs::remove_dir_all(folder).unwrap());
     std::os::unix::fs::symlink(&moved, cluster.dir.path().join("link")).unwrap();
     run(&cluster, "restore link --at now --into kv").await.exits(1).names("was deleted");
+}
+
+#[tokio::test]
+#[ignore = "needs an outside program: .ci/test release"]
+async fn a_foreign_backup_on_s3_is_answered_long_before_the_next_backup_is_due() {
+    let Some(rclone) = find_tool("rclone") else { return };
+    let mut cluster = Cluster::unstarted("lost-s3", Spec { nodes: 1, shards: 1, ..Spec::both_roles() }).await;
+    let to = cluster.dir.path().join("s3/bucket/hourly");
+    fs::create_dir_all(&to).unwrap();
+    let port = free_port();
+    let line = format!("serve s3 s3 --auth-key test,test --dir-cache-time 0s --addr 127.0.0.1:{port}");
+    let _server = start_tool(&rclone, &line.split(' ').collect::<Vec<_>>(), cluster.dir.path(), port).await;
+    let prefix = format!(
+        "env AWS_ENDPOINT_URL=http://127.0.0.1:{port} AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test"
+    );
+    cluster.nodes[0].set_command_prefix(prefix.split(' ').map(Into::into).collect());
+    cluster.restart_all().await;
+    decided(cluster.any().put("/kv/k", "v")).await.is(200);
+    let first = json(&cluster, "backup schedule s3://bucket/hourly --now").await;
+    forge(&to.join(stored(&to).first().unwrap().to_string()));
+    until_named(&cluster.nodes[0], "BackupsForeign", None).await;
+    until(&cluster, "it has backed up again", |it| it["last_good"]["to"] != first["last_good"]["to"]).await;
 }

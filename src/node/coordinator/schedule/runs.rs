@@ -49,9 +49,11 @@ const DESTINATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for the removals of one run. The next run continues them.
 const PRUNE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// Interval between surveys of a directory, and of S3, whose requests cost money. Each run also makes one.
-const DIRECTORY_SURVEY_INTERVAL: Duration = Duration::from_secs(30);
-const S3_SURVEY_INTERVAL: Duration = Duration::from_secs(3_600);
+/// Interval between surveys. Each run also makes one.
+const DESTINATION_SURVEY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Requests to S3 cost money, so the files of known backups are inspected only this often, or after a change.
+const S3_INSPECTION_INTERVAL: Duration = Duration::from_secs(3_600);
 
 fn soon() -> Instant {
     Instant::now() + SCHEDULE_CALL_TIMEOUT
@@ -72,21 +74,29 @@ pub(super) fn survey_of(state: &State, policy: BackupPolicy) -> Option<Survey> {
 /// Runs as long as this node is a member of the coordinator group, and starts backups while it leads.
 pub(in crate::node::coordinator) async fn run(coordinator: Arc<Coordinator>, group: CoordinatorReplica) {
     let (node, mut survey_at) = (&coordinator.node, Instant::now());
+    let mut inspect_at = Instant::now();
     while !node.is_stopping() && node.runs(&group) {
         if coordinator.led_group().is_err() {
+            inspect_at = Instant::now();
             *coordinator.prune_error.lock() = None;
             (*coordinator.backup_report.lock(), survey_at) = (Arc::default(), Instant::now());
         } else if group.leads_with_whole_state()
             && let Some(mut run) = Run::due(&coordinator, survey_at)
         {
-            if !run.takes_backup {
-                // The next backup reports a destination that fails.
-                run.while_in_force(Box::pin(run.take_stock(true))).await;
-            } else if let Err(error) = Box::pin(run.back_up(&group)).await {
-                tracing::debug!(%error, "begin a scheduled backup");
+            let is_thorough = run.takes_backup
+                || !run.schedule.policy.to.starts_with("s3:")
+                || inspect_at <= Instant::now()
+                || run.while_in_force(Box::pin(run.has_news())).await == Some(true);
+            if is_thorough {
+                if !run.takes_backup {
+                    // The next backup reports a destination that fails.
+                    run.while_in_force(Box::pin(run.take_stock(true))).await;
+                } else if let Err(error) = Box::pin(run.back_up(&group)).await {
+                    tracing::debug!(%error, "begin a scheduled backup");
+                }
+                inspect_at = Instant::now() + S3_INSPECTION_INTERVAL;
             }
-            let is_s3 = run.schedule.policy.to.starts_with("s3:");
-            survey_at = Instant::now() + if is_s3 { S3_SURVEY_INTERVAL } else { DIRECTORY_SURVEY_INTERVAL };
+            survey_at = Instant::now() + DESTINATION_SURVEY_INTERVAL;
         }
         sleep(SCHEDULE_INTERVAL).await;
     }
@@ -219,6 +229,16 @@ impl<'c> Run<'c> {
             backup::Error::Storage(format!("the last good backup, {good}, no longer verifies: {error}"))
         })?;
         self.remove(destination, stock, names).await
+    }
+
+    /// Returns whether the names in the destination show lost or foreign backups that the report lacks.
+    async fn has_news(&self) -> bool {
+        let deadline = Instant::now() + DESTINATION_TIMEOUT;
+        let surveyed = self.coordinator.destinations.survey(&self.survey, false, deadline).await;
+        let Ok((_, stock)) = surveyed else { return false };
+        let report = self.coordinator.backup_report.lock();
+        stock.gaps().iter().any(|name| !report.gaps.contains(name))
+            || stock.foreign().iter().any(|name| !report.foreign.contains(name))
     }
 
     /// Surveys the destination, and publishes the report.
