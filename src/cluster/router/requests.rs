@@ -279,11 +279,11 @@ impl Router {
                     }
                     Err(Error::WrongShard { epoch: theirs }) => {
                         self.0.newest_epoch_seen.fetch_max(theirs.0, Ordering::Relaxed);
-                        self.set_leader_hint(group, None);
+                        self.doubt_leader(group, node);
                         last = Error::Unavailable("the shard is moving, or being split or merged".into());
                     }
                     Err(error @ Error::Unavailable(_)) => {
-                        self.set_leader_hint(group, None);
+                        self.doubt_leader(group, node);
                         selector.mark_failed(node);
                         last = error;
                     }
@@ -298,7 +298,7 @@ impl Router {
                     }
                     Err(error) if error.outcome() == Outcome::Unknown => {
                         // A node that accepted the request and then fell silent may no longer lead.
-                        self.set_leader_hint(group, None);
+                        self.doubt_leader(group, node);
                         if !request.is_idempotent() {
                             return Err(error);
                         }

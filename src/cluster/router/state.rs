@@ -302,6 +302,15 @@ impl Router {
         self.0.map.load().as_ref().is_some_and(|map| map.workers.contains_key(&worker))
     }
 
+    /// Forgets a hint that names this node. The late failures of requests to a lost leader must not erase
+    /// the hint to its successor, which the other requests are waiting for.
+    pub(super) fn doubt_leader(&self, group: GroupId, node: NodeId) {
+        let mut leaders = self.0.leaders.write();
+        if leaders.get(&group) == Some(&node) {
+            leaders.remove(&group);
+        }
+    }
+
     pub(super) fn set_leader_hint(&self, group: GroupId, leader: Option<NodeId>) {
         if self.0.leaders.read().get(&group).copied() == leader {
             return;
