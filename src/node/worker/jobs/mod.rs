@@ -34,17 +34,21 @@ pub(super) async fn run(runner: Arc<Runner>) {
         reaper.report();
         transactions::offer(&shards);
         for shard in &shards {
-            shard.offer(names::BuildIndex);
-            shard.offer(reclaim::Reclaim);
+            let mut is_searching = false;
             // A shard that is being filled may have the members of a lease before it has the lease.
             if !shard.map.is_restoring() {
                 shard.offer(served_time::Tick);
-                shard.offer(served_time::FindTimers::default());
+                is_searching = shard.offer(served_time::FindTimers::default());
                 shard.offer(reaper.search());
                 shard.offer(sweeps.job());
                 shard.offer(keyspaces::Survey::default());
                 datacenters.offer(shard);
             }
+            // Until a new leader knows that its shard has no timers, its first entry would carry a refund.
+            if !is_searching {
+                shard.offer(names::BuildIndex);
+            }
+            shard.offer(reclaim::Reclaim);
         }
     }
 }
