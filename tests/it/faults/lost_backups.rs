@@ -77,7 +77,7 @@ async fn the_operator_sees_what_can_be_restored() {
     let base = folder(&json(&cluster, "backup schedule to --now").await["last_good"]["to"]);
     assert_eq!(folder(&back_up(&cluster).await["base"]), base);
     fs::remove_dir_all(&base).unwrap();
-    run(&cluster, "backup verify to --at now").await.exits(1).names("was deleted");
+    run(&cluster, "backup verify to --at now").await.exits(1).names("its base");
     let whole = back_up(&cluster).await;
     let listed = json(&cluster, "backup list to").await;
     let chains: Vec<_> = listed["backups"].as_array().unwrap().iter().map(|it| &it["chain"]).collect();
