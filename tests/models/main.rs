@@ -11,6 +11,7 @@ mod changes;
 mod explore;
 mod keyspaces;
 mod membership;
+mod prepared_split;
 mod ranges;
 mod split;
 mod transactions;

@@ -51,6 +51,8 @@ impl ClusterVersion {
     /// Shards refuse a write whose idempotency record they may have dropped. A schedule of backups keeps its
     /// options while it is off, and the names of certificates can be mapped to keyspaces.
     pub const BIRTHS: Self = Self(13);
+    /// Splits are prepared, and replicas find the changes for an incremental backup.
+    pub const LARGE_SHARDS: Self = Self(13);
 }
 
 /// The versions that this binary supports.

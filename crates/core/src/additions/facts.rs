@@ -20,7 +20,7 @@ pub fn starts_timer(proposal: &AddedProposal) -> bool {
             matches!(&step.0, Step::Prepare { writes, .. } | Step::Commit { writes, .. } if grants_lease(writes))
         }
         Added::Revise | Added::Subscribe { .. } | Added::KeepBirths { .. } => false,
-        Added::Pause(_) | Added::Resume(_) | Added::ResumeSources(_) => false,
+        Added::Pause(_) | Added::Resume(_) | Added::ResumeSources(_) | Added::PrepareSplit { .. } => false,
     }
 }
 
@@ -32,7 +32,7 @@ pub fn span_of_proposal(proposal: &AddedProposal, partitioner: AnyPartitioner) -
         Added::Etcd(write) => Some(span_of_row(&etcd::row(&write.keyspace), partitioner)),
         Added::Step(step) => (!step.0.is_repeatable()).then(|| step.1.span(&step.0, partitioner)),
         Added::Revise | Added::Subscribe { .. } | Added::KeepBirths { .. } => None,
-        Added::Pause(_) | Added::Resume(_) | Added::ResumeSources(_) => None,
+        Added::Pause(_) | Added::Resume(_) | Added::ResumeSources(_) | Added::PrepareSplit { .. } => None,
     }
 }
 

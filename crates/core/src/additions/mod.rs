@@ -26,7 +26,7 @@ use quoring_api::{
     changes::Scope,
     command::{EntryTime, Proposal, Query, QueryResult, Reply, Timestamp, Version, Write},
     format::ClusterVersion,
-    ids::KeyRange,
+    ids::{KeyRange, Position},
     lease::LEASE_TABLE,
     transaction::{Snapshot, Step, StepReply},
 };
@@ -50,6 +50,7 @@ use crate::{
         changes, consul, etcd,
         leases::{self, Pause, Resume},
         machine::CommandRun,
+        names::preparation,
         query::{Evaluation, Reading},
         ranges::{Extension, Found},
         revision,
@@ -99,6 +100,9 @@ pub enum AddedProposal {
     /// Makes the shard keep [births], with at least this floor. Without limits, it keeps those that it has.
     #[doc(hidden)]
     KeepBirths { floor: Option<Timestamp>, limits: Option<RecordLimits> },
+    /// Takes a step in the [preparation] of a split at this position, or in its removal.
+    #[doc(hidden)]
+    PrepareSplit { at: Option<Position>, max_entries: u32 },
 }
 
 /// The replies that [`Reply`] lacks. An added proposal still refuses by `Reply::Locked` or
@@ -166,6 +170,7 @@ impl AddedProposal {
             Self::Step(_) => ClusterVersion::RANGES,
             Self::Etcd(_) => ClusterVersion::ETCD,
             Self::KeepBirths { .. } => ClusterVersion::BIRTHS,
+            Self::PrepareSplit { .. } => ClusterVersion::LARGE_SHARDS,
         }
     }
 
@@ -177,6 +182,7 @@ impl AddedProposal {
             | Self::Pause(_)
             | Self::Consul(_)
             | Self::Etcd(_)
+            | Self::PrepareSplit { .. }
             | Self::KeepBirths { .. }
             | Self::Resume(_)
             | Self::ResumeSources(_) => Vec::new(),
@@ -198,6 +204,7 @@ impl AddedProposal {
             | Self::Resume(_)
             | Self::ResumeSources(_) => Ok(false),
             Self::Consul(write) => consul::grows(view, shard, write, now),
+            Self::PrepareSplit { at, .. } => Ok(at.is_some()),
             Self::Etcd(write) => Ok(write.change.grows()),
             Self::Step(step) => shard::txn::grows(view, shard, &step.0),
         }
@@ -306,6 +313,9 @@ fn apply_added(
         AddedProposal::Revise => revision::begin(state, shard).map(done)?,
         AddedProposal::KeepBirths { floor, limits } => {
             births::keep(state, shard, floor, limits, stamp.at).map(done)?
+        }
+        AddedProposal::PrepareSplit { at, max_entries } => {
+            preparation::step(state, shard, at, max_entries, stamp).map(done)?
         }
         AddedProposal::Pause(pause) => leases::pause(state, shard, (pause, None), stamp).map(done)?,
         AddedProposal::Resume(Resume { pause, unserved_ms }) => {
@@ -463,6 +473,7 @@ mod tests {
                 },
                 "08 | 01 03 | 01 04 05",
             ),
+            (AddedProposal::PrepareSplit { at: Some(Position(3)), max_entries: 4 }, "09 | 01 03 | 04"),
         ]);
         check_variants(&[
             (AddedCommand::ForgetBackup("i".into()), "00 | 01 'i'"),

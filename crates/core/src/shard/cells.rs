@@ -1,5 +1,5 @@
 //! The one way in which a cell is stored or removed. It keeps the cell's entries in the expiry index and in
-//! the name index equal to the cell, in the same batch.
+//! the name indexes equal to the cell, in the same batch.
 
 use bytes::Bytes;
 use quoring_api::{
@@ -8,7 +8,9 @@ use quoring_api::{
 };
 
 use super::{
-    cell, keys, leases,
+    cell,
+    keys::{self, NameIndex},
+    leases,
     meta::{Index, Meta},
     view::{Fatal, State},
 };
@@ -47,9 +49,8 @@ impl<S: State + ?Sized> Cells<'_, S> {
             self.state.put(keys::expiry(expires_at, position, &key), Bytes::new());
             self.meta.add_expiry_entry(expires_at, position);
         }
-        if self.meta.txn_and_index.index != Index::Off && keys::is_indexed(&key) {
-            let without_value = encoded.slice(..encoded.len() - value.len());
-            self.state.put(keys::name_of_cell(self.group, &key)?, without_value);
+        for index in self.indexes_of(&key)?.into_iter().flatten() {
+            self.state.put(index.entry_of_cell(&key)?, encoded.slice(..encoded.len() - value.len()));
         }
         if self.meta.revised.is_on && keys::is_of_leases(&key) {
             leases::note_leased_table(self.meta, &key)?;
@@ -60,11 +61,23 @@ impl<S: State + ?Sized> Cells<'_, S> {
 
     /// Removes a cell, which must have no entry in the expiry index.
     pub(super) fn remove(&mut self, key: Vec<u8>) -> Result<(), Fatal> {
-        if self.meta.txn_and_index.index != Index::Off && keys::is_indexed(&key) {
-            self.state.delete(keys::name_of_cell(self.group, &key)?);
+        for index in self.indexes_of(&key)?.into_iter().flatten() {
+            self.state.delete(index.entry_of_cell(&key)?);
         }
         self.state.delete(key);
         Ok(())
+    }
+
+    /// Returns the name indexes that have a cell: the shard's own, and that of its next child.
+    fn indexes_of(&self, key: &[u8]) -> Result<[Option<NameIndex>; 2], Fatal> {
+        if self.meta.txn_and_index.index == Index::Off || !keys::is_indexed(key) {
+            return Ok([None; 2]);
+        }
+        let of_child = match self.meta.prepared.next.position() {
+            Some(at) if keys::read_cell(key)?.position >= at => Some(NameIndex::At(at)),
+            _ => None,
+        };
+        Ok([Some(self.meta.name_index(self.group)), of_child])
     }
 
     /// Removes a cell's entry from the expiry index, if the cell has one.

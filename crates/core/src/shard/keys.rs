@@ -10,16 +10,18 @@
 //! 07 position row                                         an intent: a row that a transaction has locked
 //! 08 position stamp nonce                                 the commit record of a transaction
 //! 09 group                                                how far the name index is built
+//! 09 group 01                                             how far a split is prepared
 //! 0a group number                                         a record of the change log
 //! 0b group table                                          the subscriptions of a table
 //! 0c group                                                the range intents
 //! 0d group table row                                      a pending index entry: an intent, by its name
+//! 0e position table row column                            a name index entry of the shard that begins there
 //! ```
 //!
 //! After a split, two or more shards keep their keys in one space. Keys that contain a position belong to
 //! the shard whose key range has it: one range in each table, one in each expiry bucket, and one each of
-//! intents and commit records. A bucket has the entries of about one second, and sorts them by position for
-//! that reason. All other keys start with the shard's group.
+//! intents, commit records and prepared name indexes. A bucket has the entries of about one second, and sorts
+//! them by position for that reason. All other keys start with the shard's group.
 //!
 //! Numbers are big-endian, so byte order is number order. A table or row name is escaped (a zero byte becomes
 //! `00 FF`) and ends with `00 01`. This keeps the order of names, and no encoded name is a prefix of another.
@@ -50,6 +52,7 @@ const CHANGE_RECORD: u8 = 10;
 const SUBSCRIPTIONS: u8 = 11;
 const RANGE_INTENTS: u8 = 12;
 const PENDING: u8 = 13;
+const PLACED_NAME: u8 = 14;
 
 /// The kinds of keys that start with their shard's group.
 const GROUP_KINDS: [u8; 9] = [
@@ -263,10 +266,64 @@ pub fn names_after_table(group: GroupId, table: &str) -> Vec<u8> {
 }
 
 /// Returns the range of the name index entries of some rows: `[from, to)`.
-pub(super) fn names_in(group: GroupId, table: &str, rows: &NameRange) -> (Vec<u8>, Vec<u8>) {
+fn names_in(group: GroupId, table: &str, rows: &NameRange) -> (Vec<u8>, Vec<u8>) {
     let to =
         rows.to.as_deref().map_or_else(|| names_after_table(group, table), |to| names_from(group, table, to));
     (names_from(group, table, &rows.from), to)
+}
+
+/// Where the entries of a name index are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum NameIndex {
+    /// The shard has built the index itself.
+    Of(GroupId),
+    /// The index was prepared for a split at this position.
+    At(Position),
+}
+
+impl NameIndex {
+    /// The two kinds differ only in their first nine bytes.
+    fn place(self, mut key: Vec<u8>) -> Vec<u8> {
+        let (kind, number) = match self {
+            Self::Of(group) => (NAME, group.0),
+            Self::At(position) => (PLACED_NAME, position.0),
+        };
+        key[0] = kind;
+        key[1..9].copy_from_slice(&number.to_be_bytes());
+        key
+    }
+
+    pub(super) fn entry(self, table: &str, row: &str, column: &str) -> Vec<u8> {
+        self.place(name(GroupId(0), table, row, column))
+    }
+
+    pub(super) fn entry_of_cell(self, cell_key: &[u8]) -> Result<Vec<u8>, Fatal> {
+        Ok(self.place(name_of_cell(GroupId(0), cell_key)?))
+    }
+
+    /// Returns the range of the entries of some rows: `[from, to)`.
+    pub(super) fn entries_in(self, table: &str, rows: &NameRange) -> (Vec<u8>, Vec<u8>) {
+        let (from, to) = names_in(GroupId(0), table, rows);
+        (self.place(from), self.place(to))
+    }
+
+    /// Returns the range of all entries: `[from, to)`.
+    pub(super) fn entries(self) -> (Vec<u8>, Vec<u8>) {
+        match self {
+            Self::Of(group) => names(group),
+            Self::At(start) => prepared_names(KeyRange { start, end: Position(start.0.wrapping_add(1)) }),
+        }
+    }
+}
+
+/// Returns the range of the name indexes that were prepared for positions in a key range: `[from, to)`.
+pub(super) fn prepared_names(key_range: KeyRange) -> (Vec<u8>, Vec<u8>) {
+    placed_in(PLACED_NAME, key_range)
+}
+
+/// Returns the key at which a shard notes how far its split is prepared.
+pub(super) fn preparation_progress(group: GroupId) -> Vec<u8> {
+    [index_progress(group), vec![1]].concat()
 }
 
 /// Returns the key of a row's pending index entry.
@@ -296,7 +353,7 @@ pub fn is_of_range_intents(key: &[u8]) -> bool {
     key.first() == Some(&RANGE_INTENTS)
 }
 
-/// Returns the range of a shard's name index: `[from, to)`.
+/// Returns the range of the name index that a shard has built itself: `[from, to)`.
 pub fn names(group: GroupId) -> (Vec<u8>, Vec<u8>) {
     (group_prefix(NAME, group, 0), after_group(NAME, group))
 }
@@ -304,7 +361,7 @@ pub fn names(group: GroupId) -> (Vec<u8>, Vec<u8>) {
 /// Reads the table, the row and the column from the key of an entry in the name index or the pending index.
 pub fn read_name(key: &[u8]) -> Result<(Cow<'_, str>, Cow<'_, str>, &str), Fatal> {
     let parse = || {
-        let [NAME | PENDING, rest @ ..] = key else { return None };
+        let [NAME | PLACED_NAME | PENDING, rest @ ..] = key else { return None };
         let (table, rest) = unescape(rest.get(8..)?)?;
         let (row, column) = unescape(rest)?;
         Some((table, row, std::str::from_utf8(column).ok()?))
@@ -465,7 +522,7 @@ pub fn ownership(key: &[u8], group: GroupId, key_range: KeyRange) -> (bool, Opti
         Some(&kind) if GROUP_KINDS.contains(&kind) => {
             within(kind, (group_prefix(kind, group, 0), after_group(kind, group)))
         }
-        Some(&kind @ (INTENT | COMMIT_RECORD)) => within(kind, placed_in(kind, key_range)),
+        Some(&kind @ (INTENT | COMMIT_RECORD | PLACED_NAME)) => within(kind, placed_in(kind, key_range)),
         Some(&CELL) => {
             let Some((table, position)) = parse_position(key) else { return (false, Some(vec![EXPIRY])) };
             let (from, to) = table_in(&table, key_range);
@@ -539,7 +596,7 @@ pub(super) fn kind(key: &[u8]) -> Result<Kind, Fatal> {
             key.last_chunk().map(|at| Kind::IdempotencyOrder(u64::from_be_bytes(*at)))
         }
         Some(&EXPIRY) => Some(Kind::Expiry),
-        Some(&NAME | &INDEX_PROGRESS | &PENDING) => Some(Kind::Index),
+        Some(&NAME | &PLACED_NAME | &INDEX_PROGRESS | &PENDING) => Some(Kind::Index),
         Some(&INTENT | &RANGE_INTENTS) => Some(Kind::Intent),
         Some(&COMMIT_RECORD) => Some(Kind::CommitRecord),
         Some(&CHANGE_RECORD | &SUBSCRIPTIONS) => Some(Kind::History),

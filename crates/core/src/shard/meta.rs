@@ -6,12 +6,13 @@ use bytes::Bytes;
 use quoring_api::{
     command::{Timestamp, Version},
     format,
-    ids::{Epoch, KeyRange, Position},
+    ids::{Epoch, GroupId, KeyRange, Position},
 };
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AnyShard, keys,
+    AnyShard,
+    keys::{self, NameIndex},
     record_bounds::Births,
     view::{Fatal, State, View},
 };
@@ -29,6 +30,8 @@ const REVISED_FORMAT: u8 = 7;
 const RANGED_FORMAT: u8 = 8;
 /// The format once the shard keeps [`Births`], which takes cluster version 13.
 const BIRTHS_FORMAT: u8 = 9;
+/// The format once [`Prepared`] differs from its default, which takes cluster version 13.
+const PREPARED_FORMAT: u8 = 10;
 
 /// The shard's counters and bounds. Snapshots carry them like any other key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +81,37 @@ pub(super) struct Meta {
     pub(super) ranged: Ranged,
     #[serde(skip)]
     pub(super) births: Option<Births>,
+    #[serde(skip)]
+    pub(super) prepared: Prepared,
+}
+
+/// The name indexes that come from the [preparation](super::names::preparation) of splits.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Prepared {
+    /// The start of the shard's arc, if its parent has prepared its index there.
+    pub(super) own: Option<Position>,
+    pub(super) next: Preparation,
+}
+
+/// How far the name index of a shard's next child is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Preparation {
+    #[default]
+    None,
+    /// The entries of an abandoned preparation are being removed.
+    Clearing,
+    Copying(Position),
+    Ready(Position),
+}
+
+impl Preparation {
+    /// Returns where the child would begin.
+    pub fn position(self) -> Option<Position> {
+        match self {
+            Self::None | Self::Clearing => None,
+            Self::Copying(at) | Self::Ready(at) => Some(at),
+        }
+    }
 }
 
 /// The counters of the [ranges](super::ranges) of transactions.
@@ -177,6 +211,7 @@ impl Default for Meta {
             revised: Revised::default(),
             ranged: Ranged::default(),
             births: None,
+            prepared: Prepared::default(),
         }
     }
 }
@@ -229,6 +264,17 @@ impl Meta {
                     ..meta
                 },
             ),
+            Some(&PREPARED_FORMAT) => format::decode::<PREPARED_FORMAT, (Self, _, _, _, _, _, _, _)>(bytes)
+                .map(|(meta, frozen, txn_and_index, watched, revised, ranged, births, prepared)| Self {
+                    frozen,
+                    txn_and_index,
+                    watched,
+                    revised,
+                    ranged,
+                    births,
+                    prepared,
+                    ..meta
+                }),
             _ => format::decode::<FORMAT, Self>(bytes),
         };
         let meta = meta.map_err(|e| Fatal(format!("read the shard's counters: {e}")))?;
@@ -246,6 +292,16 @@ impl Meta {
 
     pub(super) fn write(&self, state: &mut (impl State + ?Sized), shard: AnyShard) {
         let bytes = match self.frozen {
+            _ if self.prepared != Prepared::default() => format::encode::<PREPARED_FORMAT>(&(
+                self,
+                self.frozen,
+                self.txn_and_index,
+                self.watched,
+                self.revised,
+                self.ranged,
+                self.births,
+                self.prepared,
+            )),
             _ if self.births.is_some() => format::encode::<BIRTHS_FORMAT>(&(
                 self,
                 self.frozen,
@@ -280,6 +336,15 @@ impl Meta {
             None => format::encode::<FORMAT>(self),
         };
         state.put(keys::meta(shard.group), bytes.into());
+    }
+
+    pub(super) fn name_index(&self, group: GroupId) -> NameIndex {
+        self.prepared.own.map_or(NameIndex::Of(group), NameIndex::At)
+    }
+
+    /// Returns whether every cell has its entry in the name index.
+    pub(super) fn has_whole_index(&self) -> bool {
+        matches!(self.txn_and_index.index, Index::Sweeping | Index::Complete)
     }
 
     /// Counts a new expiry index entry.
@@ -401,6 +466,7 @@ mod tests {
             revised: Revised::default(),
             ranged: Ranged::default(),
             births: None,
+            prepared: Prepared::default(),
         };
         let shard = AnyShard { group: GroupId(1), partitioner: AnyPartitioner::Xxh3 };
         let empty: BTreeMap<Vec<u8>, bytes::Bytes> = BTreeMap::new();
@@ -465,6 +531,18 @@ mod tests {
         let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
         check(&written, &format!("09 | {older} | 00*9 | 00*5 | 00 00 | 01 | 01 02 | 03 | 04 05"));
         assert_eq!(Meta::read(&state, shard).unwrap(), Meta { births, ..meta });
+        for (next, bytes) in [
+            (Preparation::None, "00"),
+            (Preparation::Clearing, "01"),
+            (Preparation::Copying(Position(6)), "02 06"),
+            (Preparation::Ready(Position(6)), "03 06"),
+        ] {
+            let prepared = Prepared { own: Some(Position(5)), next };
+            Meta { prepared, ..meta }.write(&mut state, shard);
+            let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
+            check(&written, &format!("0a | {older} | 00*9 | 00*5 | 00 00 | 00 | 01 05 | {bytes}"));
+            assert_eq!(Meta::read(&state, shard).unwrap(), Meta { prepared, ..meta });
+        }
     }
 
     /// Damaged counters would otherwise overflow.

@@ -149,7 +149,7 @@ pub(super) struct Reader<'v, V: ?Sized> {
     pub(super) key_range: KeyRange,
     pub(super) group: GroupId,
     pub(super) index: Index,
-    meta: &'v Meta,
+    pub(super) meta: &'v Meta,
     ranges: Vec<RangeIntent>,
     as_of: Timestamp,
     now: Timestamp,

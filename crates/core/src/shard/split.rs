@@ -4,8 +4,8 @@
 //! the child the same counters with its own key range and a copy of all idempotency records. Versions
 //! therefore continue in both halves, and a repeated request finds its record in whichever half has its row
 //! now. Cells, expiry index entries, intents and commit records change owner without being moved. The child
-//! gets a copy of the subscriptions, and its parts of the change log and of the range intents. It begins
-//! without a name index, and builds its own.
+//! gets a copy of the subscriptions, and its parts of the change log and of the range intents. It builds
+//! its own name index, unless the parent has [prepared](super::names::preparation) one.
 
 use std::ops::ControlFlow;
 
@@ -44,7 +44,7 @@ pub fn split(
         let held = intents::held(state, shard.group, &meta)?;
         intents::store(state, split.child, &mut upper, held);
         changes::split(state, (shard.group, split.child), &mut upper, arc)?;
-        (upper.txn_and_index.index, upper.txn_and_index.must_sweep) = (Index::Off, false);
+        meta.hand_over_index(&mut upper, split.at);
         upper.count_intents(state)?;
         upper.write(state, child);
         let mut answers = Vec::new();
@@ -81,9 +81,14 @@ impl Meta {
             self.txn_and_index.must_sweep = true;
         }
         // A sweep that is under way has passed entries that are outside the arc now.
-        if matches!(self.txn_and_index.index, Index::Sweeping | Index::Complete) {
+        if self.has_whole_index() {
             self.txn_and_index.index = Index::Sweeping;
             state.delete(keys::index_progress(shard.group));
+        }
+        self.abandon_preparation(state, shard);
+        // A recovery can take the start of the arc away, and with it an index that was prepared there.
+        if self.prepared.own.take_if(|own| *own != key_range.start).is_some() {
+            self.txn_and_index.index = Index::Building;
         }
         self.count_intents(state)
     }

@@ -18,7 +18,7 @@ use crate::shard::{
     AnyShard, cell,
     changes::scope_class,
     keys,
-    meta::{Index, Meta},
+    meta::Meta,
     time::JUMP_MS,
     view::{Fatal, View, try_scan},
 };
@@ -36,8 +36,9 @@ pub(super) fn heads(
     meta: &Meta,
 ) -> Result<Vec<(String, Version, Head)>, Fatal> {
     let mut names = Vec::new();
-    if matches!(meta.txn_and_index.index, Index::Sweeping | Index::Complete) {
-        let (from, to) = keys::names_in(shard.group, LEASE_TABLE, &NameRange::of_prefix(keys::KEYSPACE_ROWS));
+    if meta.has_whole_index() {
+        let (from, to) =
+            meta.name_index(shard.group).entries_in(LEASE_TABLE, &NameRange::of_prefix(keys::KEYSPACE_ROWS));
         try_scan(view, (&from, &to), false, |key, _| {
             let (_, row, column) = keys::read_name(key)?;
             let is_head = column.as_bytes() == [Kind::Head as u8];

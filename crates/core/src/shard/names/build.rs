@@ -5,23 +5,16 @@
 
 use std::ops::ControlFlow;
 
-use bytes::Bytes;
-use quoring_api::{bodies::status::IndexState, command::EntryTime, format, ids::KeyRange};
+use quoring_api::{bodies::status::IndexState, command::EntryTime, ids::KeyRange};
 use serde::{Deserialize, Serialize};
 
+use super::step::{Cursor, MAX_INDEX_STEP_CELLS, Step};
 use crate::shard::{
-    AnyShard, cell, keys,
+    AnyShard, cell,
+    keys::{self, NameIndex},
     meta::{Index, Meta},
     view::{Fatal, State, View, try_scan},
 };
-
-/// The most cells that one step indexes, and the most entries that it sweeps.
-pub const MAX_INDEX_STEP_CELLS: usize = 2_048;
-
-/// The bytes of keys and values after which a step ends.
-pub const MAX_INDEX_STEP_BYTES: usize = 4 << 20;
-
-const FORMAT: u8 = 1;
 
 /// How far a shard's name index is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,22 +22,6 @@ pub struct Progress {
     pub state: IndexState,
     /// The cells or entries that were passed in this state.
     pub cells_done: u64,
-}
-
-/// The place of a build or a sweep that is under way.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Cursor {
-    /// The key of the next cell, or of the next entry.
-    from: Vec<u8>,
-    cells_done: u64,
-}
-
-impl Cursor {
-    fn read(view: &(impl View + ?Sized), shard: AnyShard) -> Result<Self, Fatal> {
-        let Some(bytes) = view.get(&keys::index_progress(shard.group))? else { return Ok(Self::default()) };
-        format::decode::<FORMAT, _>(&bytes)
-            .map_err(|e| Fatal(format!("read the progress of the name index: {e}")))
-    }
 }
 
 /// Returns how far a shard's name index is.
@@ -56,7 +33,7 @@ pub fn progress(view: &(impl View + ?Sized), shard: impl Into<AnyShard>) -> Resu
         Index::Building => IndexState::Building,
         Index::Sweeping => IndexState::Sweeping,
     };
-    Ok(Progress { state, cells_done: Cursor::read(view, shard)?.cells_done })
+    Ok(Progress { state, cells_done: Cursor::read(view, &keys::index_progress(shard.group))?.cells_done })
 }
 
 /// Takes one step towards a complete index. A frozen shard stays as it is.
@@ -76,119 +53,51 @@ pub(super) fn build_within(
         return Ok(());
     }
     meta.advance(stamp);
-    let cursor = Cursor::read(state, shard)?;
+    let index = meta.name_index(shard.group);
     let key_range = meta.key_range.unwrap_or(KeyRange::FULL);
-    let mut step = Step { max_cells, cells: 0, bytes: 0, changes: Vec::new(), next: None };
+    let mut step = Step::resume(state, keys::index_progress(shard.group), max_cells)?;
     if meta.txn_and_index.index == Index::Sweeping {
-        step.sweep(state, shard, key_range, cursor.from)?;
+        step.walk(state, index.entries(), |key, _| {
+            let is_own = key_range.contains(shard.partitioner.position(&keys::read_name(key)?.1));
+            Ok((!is_own).then(|| (key.to_vec(), None)))
+        })?;
         if step.next.is_none() {
             (meta.txn_and_index.index, meta.txn_and_index.must_sweep) = (Index::Complete, false);
         }
     } else {
-        step.index(state, shard, key_range, cursor.from)?;
+        index_cells(&mut step, state, index, key_range)?;
         meta.txn_and_index.index = match step.next {
             Some(_) => Index::Building,
             None if meta.txn_and_index.must_sweep => Index::Sweeping,
             None => Index::Complete,
         };
     }
-    let cells_done = cursor.cells_done.saturating_add(step.cells as u64);
-    let cursor = step.next.map(|from| format::encode::<FORMAT>(&Cursor { from, cells_done }).into());
-    for (key, value) in step.changes.into_iter().chain([(keys::index_progress(shard.group), cursor)]) {
-        match value {
-            Some(value) => state.put(key, value),
-            None => state.delete(key),
-        }
-    }
+    step.finish(state);
     meta.write(state, shard);
     Ok(())
 }
 
-/// One step: what it has read, and what it changes.
-struct Step {
-    max_cells: usize,
-    cells: usize,
-    bytes: usize,
-    changes: Vec<(Vec<u8>, Option<Bytes>)>,
-    /// The first key that the step has left to the next one.
-    next: Option<Vec<u8>>,
-}
-
-impl Step {
-    /// Counts a key of this shard, or ends the step before it.
-    fn admit(&mut self, key: &[u8], value: &[u8]) -> bool {
-        if self.cells >= self.max_cells || self.bytes >= MAX_INDEX_STEP_BYTES {
-            self.next = Some(key.to_vec());
-            return false;
-        }
-        self.cells += 1;
-        self.bytes += key.len() + value.len();
-        true
+/// Indexes the next cells of the arc, table by table. Expired cells get entries, too.
+fn index_cells(
+    step: &mut Step,
+    view: &impl View,
+    index: NameIndex,
+    key_range: KeyRange,
+) -> Result<(), Fatal> {
+    let (first, end) = keys::cells();
+    let mut from = step.cursor.from.clone().max(first);
+    while step.next.is_none() {
+        let mut table = None;
+        try_scan(view, (&from, &end), false, |key, _| {
+            table = Some(keys::read_cell(key)?.table.into_owned());
+            Ok(ControlFlow::Break(()))
+        })?;
+        let Some(table) = table else { break };
+        step.walk(view, keys::table_in(&table, key_range), |key, bytes| {
+            let entry = || Ok((index.entry_of_cell(key)?, Some(cell::encode(&cell::read(bytes)?.0, &[]))));
+            keys::is_indexed(key).then(entry).transpose()
+        })?;
+        from = keys::after_table(&table);
     }
-
-    /// Indexes the cells of the arc from a key on, table by table. Expired cells get entries, too.
-    fn index(
-        &mut self,
-        view: &impl View,
-        shard: AnyShard,
-        key_range: KeyRange,
-        from: Vec<u8>,
-    ) -> Result<(), Fatal> {
-        let (first, end) = keys::cells();
-        let mut from = from.max(first);
-        while self.next.is_none() {
-            let mut table = None;
-            try_scan(view, (&from, &end), false, |key, _| {
-                table = Some(keys::read_cell(key)?.table.into_owned());
-                Ok(ControlFlow::Break(()))
-            })?;
-            let Some(table) = table else { break };
-            let (first, end) = keys::table_in(&table, key_range);
-            try_scan(view, (&from.max(first), &end), false, |key, bytes| {
-                if !self.admit(key, bytes) {
-                    return Ok(ControlFlow::Break(()));
-                }
-                if keys::is_indexed(key) {
-                    let entry = cell::encode(&cell::read(bytes)?.0, &[]);
-                    self.changes.push((keys::name_of_cell(shard.group, key)?, Some(entry)));
-                }
-                Ok(ControlFlow::Continue(()))
-            })?;
-            from = keys::after_table(&table);
-        }
-        Ok(())
-    }
-
-    /// Removes the entries outside the arc, from a key on.
-    fn sweep(
-        &mut self,
-        view: &impl View,
-        shard: AnyShard,
-        key_range: KeyRange,
-        from: Vec<u8>,
-    ) -> Result<(), Fatal> {
-        let (first, end) = keys::names(shard.group);
-        try_scan(view, (&from.max(first), &end), false, |key, bytes| {
-            if !self.admit(key, bytes) {
-                return Ok(ControlFlow::Break(()));
-            }
-            let (_, row, _) = keys::read_name(key)?;
-            if !key_range.contains(shard.partitioner.position(&row)) {
-                self.changes.push((key.to_vec(), None));
-            }
-            Ok(ControlFlow::Continue(()))
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::fixed_bytes::check;
-
-    #[test]
-    fn the_cursor_has_fixed_bytes() {
-        let cursor = Cursor { from: vec![2, 7], cells_done: 300 };
-        check(&format::encode::<FORMAT>(&cursor), "01 | 02 0207 | ac02");
-    }
+    Ok(())
 }

@@ -43,7 +43,7 @@ impl<V: View + ?Sized> Walk<'_, V> {
     fn range(&mut self, mut range: NameRange) -> Result<(), Fatal> {
         let (reader, scan) = (self.page.reader, self.page.scan);
         loop {
-            let (from, to) = keys::names_in(reader.group, &scan.table, &range);
+            let (from, to) = reader.meta.name_index(reader.group).entries_in(&scan.table, &range);
             try_scan(reader.view, (&from, &to), scan.reverse, |key, bytes| self.visit(key, bytes))?;
             self.end_row()?;
             let reached = self.passed.take().and_then(|passed| passed.into_end(scan.reverse));

@@ -8,10 +8,14 @@
 mod build;
 mod indexed;
 mod page;
+#[doc(hidden)]
+pub mod preparation;
+mod step;
 mod unindexed;
 
-pub use build::{MAX_INDEX_STEP_BYTES, MAX_INDEX_STEP_CELLS, Progress, build, progress};
+pub use build::{Progress, build, progress};
 use quoring_api::names::{NamePage, NameScan};
+pub use step::{MAX_INDEX_STEP_BYTES, MAX_INDEX_STEP_CELLS};
 
 use super::{
     meta::Index,

@@ -10,22 +10,26 @@ use quoring_api::{
         Action, Command, Condition, EntryTime, Proposal, Query, QueryResult, RowOp, Scan, Split, Timestamp,
         Value, Write,
     },
-    ids::{GroupId, KeyRange},
+    ids::{GroupId, KeyRange, Position},
     names::{Detail, Fold, NameItem, NameRange},
 };
 
-use super::{build::build_within, *};
+use super::{build::build_within, preparation::Preparation, *};
 use crate::{
     ring::partitioner::AnyPartitioner,
     shard::{
         AnyShard, apply, cell, keys,
         machine::{self, CommandRun},
-        query, split,
+        meta::Meta,
+        query, recover, split,
         view::Overlay,
     },
 };
 
 type Keys = BTreeMap<Vec<u8>, Bytes>;
+
+/// These few rows let preparations and splits meet at one position.
+const CUT: &str = "a|/a|aa";
 
 const NAME: &str = "[\\x00/a\u{10ffff}]{1,4}";
 
@@ -43,6 +47,9 @@ enum Event {
     Build(String),
     /// The shard that has this row is split at it.
     Split(String),
+    /// The shard that has this row takes steps to prepare a split at it.
+    Prepare(String, usize),
+    Abandon(String),
 }
 
 fn event() -> impl Strategy<Value = Event> {
@@ -55,6 +62,9 @@ fn event() -> impl Strategy<Value = Event> {
         1 => Just(Event::Reclaim),
         10 => NAME.prop_map(Event::Build),
         1 => NAME.prop_map(Event::Split),
+        2 => CUT.prop_map(Event::Split),
+        8 => (CUT, 1..20_usize).prop_map(|(row, steps)| Event::Prepare(row, steps)),
+        1 => CUT.prop_map(Event::Abandon),
     ]
 }
 
@@ -115,15 +125,23 @@ impl Space {
         });
     }
 
-    /// Takes a step, and checks that a replica without the cells of other shards does the same.
     fn build(&mut self, index: usize) {
+        self.step(index, |state, shard, stamp| build_within(state, shard, stamp, 9).unwrap());
+    }
+
+    fn prepare(&mut self, index: usize, at: Option<Position>) {
+        self.step(index, |state, shard, stamp| preparation::step(state, shard, at, 9, stamp).unwrap());
+    }
+
+    /// Takes a step, and checks that a replica without the cells of other shards does the same.
+    fn step(&mut self, index: usize, step: impl Fn(&mut Overlay<'_, Keys>, AnyShard, EntryTime)) {
         let ((shard, arc), stamp) = (self.shards[index], self.now.into());
         let own = |keys: &Keys| -> Keys {
             keys.clone().into_iter().filter(|(key, _)| keys::ownership(key, shard.group, arc).0).collect()
         };
         let mut alone = own(&self.keys);
         for keys in [&mut self.keys, &mut alone] {
-            change(keys, |state| build_within(state, shard, stamp, 9).unwrap());
+            change(keys, |state| step(state, shard, stamp));
         }
         assert_eq!(own(&self.keys), alone);
     }
@@ -146,6 +164,11 @@ impl Space {
                 }
             }
             Event::Build(row) => self.build(self.index_of(&row)),
+            Event::Prepare(row, steps) => {
+                let at = self.shards[0].0.partitioner.position(&row);
+                (0..steps).for_each(|_| self.prepare(self.index_of(&row), Some(at)));
+            }
+            Event::Abandon(row) => self.prepare(self.index_of(&row), None),
             Event::Split(row) => {
                 let (index, child) = (self.index_of(&row), GroupId(self.shards.len() as u64 + 1));
                 let (shard, key_range) = self.shards[index];
@@ -248,13 +271,16 @@ impl Space {
     /// Checks that a shard's index has the headers of its cells, and nothing else.
     fn check_entries(&self, index: usize) {
         let (shard, arc) = self.shards[index];
+        let names = Meta::read(&self.keys, shard).unwrap().name_index(shard.group);
         let within = |(from, to)| self.keys.range::<Vec<u8>, _>(from..to);
         let cells =
             within(keys::cells()).filter(|(key, _)| arc.contains(keys::read_cell(key).unwrap().position));
         let entry = |(key, bytes): (&Vec<u8>, &Bytes)| {
-            (keys::name_of_cell(shard.group, key).unwrap(), cell::encode(&cell::read(bytes).unwrap().0, &[]))
+            (names.entry_of_cell(key).unwrap(), cell::encode(&cell::read(bytes).unwrap().0, &[]))
         };
-        let entries = within(keys::names(shard.group)).map(|(key, bytes)| (key.clone(), bytes.clone()));
+        let entries = within(keys::names(shard.group))
+            .chain(within(keys::prepared_names(arc)))
+            .map(|(key, bytes)| (key.clone(), bytes.clone()));
         assert_eq!(entries.collect::<Keys>(), cells.map(entry).collect::<Keys>());
         assert!(!self.keys.contains_key(&keys::index_progress(shard.group)));
     }
@@ -301,6 +327,9 @@ proptest! {
                 }
                 checked = Some(space.state(index));
                 space.build(index);
+            }
+            while preparation::progress(&space.keys, space.shards[index].0).unwrap().0 != Preparation::None {
+                space.prepare(index, None);
             }
             space.check_entries(index);
         }
@@ -353,4 +382,29 @@ fn folded_and_wide_rows_cost_little_and_expired_ones_end_a_page() {
     space.happen(Event::Wait(1));
     let page = space.page(0, &folded);
     assert!(page.items.is_empty() && page.boundary.is_some_and(|boundary| boundary.starts_with("a/")));
+}
+
+#[test]
+fn a_prepared_child_is_complete_at_once_and_builds_anew_if_it_loses_its_start() {
+    let mut space = Space::new(AnyPartitioner::Ordered);
+    space.build(0);
+    for row in ["a", "m", "n", "o", "z"] {
+        space.happen(put(row, 8, None));
+    }
+    let prepare = |steps| Event::Prepare("m".into(), steps);
+    let delete = |row: &str| Event::DeleteRow(row.into());
+    let abandoned = [prepare(9), Event::Abandon("m".into()), delete("o")];
+    let finished = [prepare(6), delete("m"), put("m2", 1, None), prepare(9), put("p", 1, None)];
+    for event in abandoned.into_iter().chain(finished).chain([Event::Split("m".into())]) {
+        space.happen(event);
+    }
+    assert_eq!(space.state(1), IndexState::Complete);
+    space.check_entries(1);
+
+    space.shards[1].1.start = AnyPartitioner::Ordered.position("o");
+    let (shard, arc) = space.shards[1];
+    change(&mut space.keys, |state| assert_eq!(recover(state, shard, 100, arc), Ok(Some(arc))));
+    assert_eq!(space.state(1), IndexState::Building);
+    (0..5).for_each(|_| space.build(1));
+    space.check_entries(1);
 }

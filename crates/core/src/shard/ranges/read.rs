@@ -58,7 +58,7 @@ pub(in crate::shard) fn read(
                     && let Some(stored) = view.get(&keys::cell(table, position, row, column))?
                 {
                     view.put(
-                        keys::name(shard.group, table, row, column),
+                        meta.name_index(shard.group).entry(table, row, column),
                         cell::encode(&cell::read(&stored)?.0, &[]),
                     );
                 }
@@ -104,7 +104,7 @@ impl Walk<'_> {
             return Ok(End::Locked);
         }
         let ((from, to), mut end) =
-            (keys::names_in(self.shard.group, &range.table, range.read_names()), None);
+            (self.meta.name_index(self.shard.group).entries_in(&range.table, range.read_names()), None);
         try_scan(self.view, (&from, &to), false, |key, entry| {
             end = self.visit(range, arc, (key, entry), rows)?;
             Ok(if end.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
