@@ -41,6 +41,7 @@ pub(crate) enum Kind {
     HeadersTooLarge,
     NotImplemented,
     Unavailable,
+    Preparing,
     Unknown,
     Forgotten,
     DiskFull,
@@ -60,7 +61,7 @@ pub(crate) struct ProblemType {
 
 impl Kind {
     /// Every kind, in the order of the statuses.
-    pub(crate) const ALL: [Kind; 28] = [
+    pub(crate) const ALL: [Kind; 29] = [
         Kind::Invalid,
         Kind::Unauthorized,
         Kind::Forbidden,
@@ -85,6 +86,7 @@ impl Kind {
         Kind::HeadersTooLarge,
         Kind::NotImplemented,
         Kind::Unavailable,
+        Kind::Preparing,
         Kind::Unknown,
         Kind::Forgotten,
         Kind::DiskFull,
@@ -144,6 +146,9 @@ impl Kind {
             }
             Kind::NotImplemented => none(StatusCode::NOT_IMPLEMENTED, "not-implemented", "Not implemented"),
             Kind::Unavailable => later(StatusCode::SERVICE_UNAVAILABLE, "unavailable", "Service unavailable"),
+            Kind::Preparing => {
+                later(StatusCode::SERVICE_UNAVAILABLE, "preparing", "Not prepared yet; repeat the request")
+            }
             Kind::Unknown => ProblemType {
                 status: StatusCode::GATEWAY_TIMEOUT,
                 slug: "unknown",
@@ -336,7 +341,7 @@ mod tests {
     use quoring_api::ids::Epoch;
 
     /// The contract, row by row: kind, status, outcome, whether there is a `Retry-After`.
-    const CONTRACT: [(Kind, u16, Outcome, bool); 28] = [
+    const CONTRACT: [(Kind, u16, Outcome, bool); 29] = [
         (Kind::Invalid, 400, Outcome::None, false),
         (Kind::Unauthorized, 401, Outcome::None, false),
         (Kind::Forbidden, 403, Outcome::None, false),
@@ -361,6 +366,7 @@ mod tests {
         (Kind::HeadersTooLarge, 431, Outcome::None, false),
         (Kind::NotImplemented, 501, Outcome::None, false),
         (Kind::Unavailable, 503, Outcome::None, true),
+        (Kind::Preparing, 503, Outcome::None, true),
         (Kind::Unknown, 504, Outcome::Unknown, false),
         (Kind::Forgotten, 504, Outcome::Unknown, false),
         (Kind::DiskFull, 507, Outcome::None, false),

@@ -262,7 +262,7 @@ pub(super) static ROUTES: &[Route] = &[
     ]),
     control("/cluster/shards/{id}/split", Tag::Cluster, About::Shard, &[
         op(Post, "Split a shard", run!(cluster::split), Operate, Changes)
-            .with(&[At, DryRun], Nothing, Shows(of::<Split>), &[202, 404, 409]),
+            .with(&[At, Prepare, DryRun], Nothing, Shows(of::<Split>), &[202, 404, 409]),
     ]),
     control("/cluster/shards/{id}/merge", Tag::Cluster, About::Shard, &[
         op(Post, "Merge a shard with the next one", run!(cluster::merge), Operate, Changes)
@@ -294,7 +294,8 @@ pub(super) static ROUTES: &[Route] = &[
     ]),
     control("/plan/{id}/apply", Tag::Cluster, About::Plan, &[
         op(Post, "Apply a plan", run!(plans::apply), Operate, ChangesAsParsed)
-            .with(&[IfMatch, IfNoneMatch, DryRun], Nothing, Shows(of::<ChangePlan>), &[202, 404, 409, 412, 428]),
+            .with(&[IfMatch, IfNoneMatch, Prepare, DryRun], Nothing, Shows(of::<ChangePlan>),
+                &[202, 404, 409, 412, 428]),
     ]),
     control("/backup", Tag::Backups, About::Nothing, &[
         op(Get, "Download a backup", run!(backups::download), Root, Reads)

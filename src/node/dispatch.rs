@@ -20,7 +20,7 @@ use super::{
     storage::custody,
     worker::{
         digests, full_disk,
-        jobs::names,
+        jobs::{names, preparation},
         merges,
         replicas::{any_replica, find_split_point, replica, transfer_leadership},
     },
@@ -39,7 +39,7 @@ use crate::{
             load::{ReadCounters, SampleRequests},
             merge::{FillTarget, FreezeSource, FreezeWithFloor, StartTarget, WeighSource},
             monitoring::{AddEvents, ListEvents, ReadDebugReport, ReadHistory, ReadReport},
-            names::ReadIndexes,
+            names::{PrepareIndex, ReadIndexes},
             node::{
                 AnnounceUrl, ClockReading, FindOriginal, GetMap, InstallMap, Introduce, ReadClock, Relay,
                 RequestJoin,
@@ -182,6 +182,7 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
             Ok(news::await_news(&node.host, replica, &request).await)
         },
         ReadIndexes(_) => Ok(names::report(node)),
+        PrepareIndex(PrepareIndex { group, at }) => preparation::ask(node, group, at).await,
         PrepareAuth(_) => auth::prepare(node),
         RequestJoin(RequestJoin { coordinators }) => roles.require_worker()?.request_join(&coordinators),
 
@@ -233,7 +234,13 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
             any_replica(node, group)?.needs_replica(other, deadline).await
         },
         ResetTime(ResetTime { group }) => replica(node, group)?.reset_time(deadline).await,
-        FindSplitPoint(FindSplitPoint { group, key_range }) => find_split_point(node, group, key_range).await,
+        FindSplitPoint(FindSplitPoint { group, key_range }) => {
+            // The middle drifts, and another position would need another preparation.
+            match preparation::goal(&replica(node, group)?)? {
+                None => find_split_point(node, group, key_range).await,
+                prepared => Ok(prepared),
+            }
+        },
         ReportFullReplicas(report) => full_disk::compare_sizes(node, report).await,
         MeasureShard(MeasureShard(group)) => full_disk::size_of(node, replica(node, group)?).await,
 

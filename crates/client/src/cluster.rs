@@ -108,6 +108,14 @@ impl Client {
         self.json(Method::POST, path.segment("split").query(&[("at", at.map(|at| at.to_string()))])).await
     }
 
+    /// Works as [`Self::split`], but [fails](Error::is_preparing) until the new shard has its name index.
+    pub async fn split_when_prepared(&self, shard: GroupId, at: Option<Position>) -> Result<Split, Error> {
+        let query = [("at", at.map(|at| at.to_string())), ("prepare", Some("true".to_owned()))];
+        let path = cluster("shards").segment(&shard.to_string()).segment("split").query(&query);
+        let response = self.send(Request::new(Method::POST, path.finish())).await?;
+        self.parse(&response, quoring_api::error::Outcome::Unknown)
+    }
+
     /// Removes a worker permanently.
     pub async fn remove(&self, id: &WorkerId) -> Result<(), Error> {
         let path = cluster("workers").segment(id.as_str());
@@ -162,8 +170,20 @@ impl Client {
 
     /// Applies a plan. If it is outdated, the error is [`Error::is_precondition_failed`].
     pub async fn apply(&self, id: &str, etag: &str) -> Result<(), Error> {
-        let mut request =
-            Request::strict(Method::POST, Path::new().segment("plan").segment(id).segment("apply").finish());
+        self.apply_plan(id, etag, false).await
+    }
+
+    /// Works as [`Self::apply`], but [fails](Error::is_preparing) until the plan's splits are prepared.
+    pub async fn apply_when_prepared(&self, id: &str, etag: &str) -> Result<(), Error> {
+        self.apply_plan(id, etag, true).await
+    }
+
+    async fn apply_plan(&self, id: &str, etag: &str, prepares: bool) -> Result<(), Error> {
+        let path = Path::new().segment("plan").segment(id).segment("apply");
+        let path = path.query(&[("prepare", prepares.then(|| "true".to_owned()))]);
+        // A node of 0.3.0 has to ignore the parameter.
+        let new = if prepares { Request::new } else { Request::strict };
+        let mut request = new(Method::POST, path.finish());
         let etag = etag.parse().map_err(|_| Error::invalid_header(self.server(), "If-Match"))?;
         request.headers.insert(IF_MATCH, etag);
         self.send(request).await.map(drop)

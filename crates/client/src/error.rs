@@ -42,6 +42,7 @@ struct Inner {
     is_tls: bool,
     /// Whether the shard can no longer tell the outcome, so that no retry helps.
     is_forgotten: bool,
+    is_preparing: bool,
 }
 
 /// The item for which a transaction was rejected. Conditions and operations each count from 0.
@@ -123,6 +124,7 @@ impl Error {
             foreign_status: None,
             is_tls: false,
             is_forgotten: false,
+            is_preparing: false,
         }))
     }
 
@@ -257,6 +259,7 @@ impl Error {
         let detail = problem.detail.or(problem.title).unwrap_or_else(|| status.to_string());
         let mut error = Self::new(server, Kind::Status(status), problem.outcome.unwrap_or(by_status), detail);
         error.0.is_forgotten = &problem.kind[PROBLEM_TYPE.len()..] == "forgotten";
+        error.0.is_preparing = &problem.kind[PROBLEM_TYPE.len()..] == "preparing";
         error.0.missing = problem.missing;
         error.0.failed = problem.failed.as_ref().map(|failed| failed.item);
         error.0.current = problem.failed.and_then(|failed| failed.version).or(version(&response.headers));
@@ -294,6 +297,11 @@ impl Error {
         error
     }
 
+    /// Returns whether a split is still being prepared, so that the request has to be repeated.
+    pub fn is_preparing(&self) -> bool {
+        self.0.is_preparing
+    }
+
     /// Returns whether a node, or a proxy before it, has refused the request for its size.
     pub fn is_too_large(&self) -> bool {
         self.status().or(self.0.foreign_status) == Some(StatusCode::PAYLOAD_TOO_LARGE)
@@ -325,7 +333,7 @@ impl Error {
     /// not the request.
     pub(super) fn should_try_next_server(&self) -> bool {
         match self.0.kind {
-            _ if self.0.is_forgotten => false,
+            _ if self.0.is_forgotten || self.0.is_preparing => false,
             Kind::NotSent | Kind::Broken | Kind::UnexpectedResponse => true,
             Kind::TimedOut | Kind::Invalid | Kind::LeaseLost => false,
             Kind::Status(status) => {

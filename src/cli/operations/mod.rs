@@ -1,6 +1,7 @@
 //! The commands that change workers and shards. Each shows its plan and asks (docs/operations/changes.md).
 
 pub(super) mod obstacles;
+pub(super) mod preparation;
 pub(super) mod review;
 
 use std::{collections::BTreeSet, time::Duration};
@@ -54,7 +55,8 @@ pub(super) enum Operations {
     Remove(Workers),
     /// Split a shard in two
     ///
-    /// The command shows its plan, and asks for confirmation.
+    /// The command shows its plan, and asks for confirmation. It then waits until the new shard's name index
+    /// is prepared, so that lists stay fast.
     #[command(after_help = "Examples:\n  quoring split 3\n  quoring split 1 --at 2000000000000000 --yes")]
     Split {
         /// The shard, as quoring status shows it

@@ -67,7 +67,8 @@ impl Review {
     pub(in crate::cli) fn run(&self, connection: &Connection, operations: &Value) -> Result<bool, Failure> {
         let plan = || block_on(async { Ok(connection.client()?.plan(operations).await?) });
         let apply = |ChangePlan { id, etag, .. }: ChangePlan| match block_on(async {
-            Ok(connection.client()?.apply(&id.unwrap_or_default(), &etag).await)
+            let (client, id) = (connection.client()?, id.unwrap_or_default());
+            Ok(super::preparation::wait(async || client.apply_when_prepared(&id, &etag).await).await)
         })? {
             Err(error) if error.is_precondition_failed() => Ok(None),
             result => Ok(Some(result?)),

@@ -71,7 +71,8 @@ pub(super) async fn execute(client: &Client, command: Command<'_>) -> Result<Nex
         Command::Leave(id) => leave(client, id).await?,
         Command::Coordinators(command) => coordinators::execute(client, command).await?,
         Command::Split(shard, at) => {
-            let split = client.split(shard, at).await?;
+            let split =
+                operations::preparation::wait(async || client.split_when_prepared(shard, at).await).await?;
             print_line(&format!(
                 "shard {} keeps the data before {}, shard {} the rest",
                 split.id, split.at, split.into

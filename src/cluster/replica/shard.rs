@@ -107,12 +107,21 @@ pub struct Size {
     pub key_range: Option<KeyRange>,
 }
 
+/// The split that a shard's leader was last asked to prepare.
+#[derive(Clone, Copy)]
+pub(crate) struct WantedSplit {
+    pub(crate) at: Position,
+    pub(crate) term: u64,
+    pub(crate) asked: Instant,
+}
+
 /// The part of a replica that only a shard has. Its group keeps it, so both start and stop together.
 pub(crate) struct ShardPart {
     shard: AnyShard,
     size: Mutex<Size>,
     /// Held during a search for the middle of its data.
     searching: Mutex<()>,
+    wanted_split: Mutex<Option<WantedSplit>>,
     pins: Arc<Pins<Pin>>,
     pub(crate) holds: Arc<Holds>,
     watched_tables: WatchedTables,
@@ -122,8 +131,8 @@ pub(crate) struct ShardPart {
 impl ShardPart {
     pub(crate) fn new(host: &Host, shard: AnyShard, holds: Arc<Holds>) -> Self {
         let pins = LocalShards::of(host).pins.clone();
-        let (size, searching, watched_tables, sampler) = Default::default();
-        Self { shard, size, searching, pins, holds, watched_tables, sampler }
+        let (size, searching, wanted_split, watched_tables, sampler) = Default::default();
+        Self { shard, size, searching, wanted_split, pins, holds, watched_tables, sampler }
     }
 }
 
@@ -216,6 +225,10 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
     pub fn key_range(&self) -> Result<Option<KeyRange>, Error> {
         let view = self.view()?;
         shard::key_range(&view, self.any_shard()).map_err(unavailable)
+    }
+
+    pub(crate) fn wanted_split(&self) -> &Mutex<Option<WantedSplit>> {
+        &self.part().wanted_split
     }
 
     /// Returns its size at the last [`Self::measure`].
@@ -391,6 +404,6 @@ pub(crate) fn no_cells() -> Error {
     Error::Invalid("this group has no cells".into())
 }
 
-pub(super) fn unavailable(error: impl std::fmt::Display) -> Error {
+pub(crate) fn unavailable(error: impl std::fmt::Display) -> Error {
     Error::Unavailable(error.to_string())
 }

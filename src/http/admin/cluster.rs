@@ -160,6 +160,7 @@ pub(crate) async fn split(mut call: Call) -> Result<Response, Problem> {
     let [name] = call.take_names()?;
     let shard = shard_id(&name)?;
     let at = call.params()?.get("at")?.map(position).transpose()?;
+    let at = super::preparation::wait(&call, shard, at).await?;
     if call.is_dry_run {
         return plans::of_operation(&call, Operation::Split(shard, at)).await;
     }

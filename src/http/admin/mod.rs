@@ -10,6 +10,7 @@ pub(super) mod keyspaces;
 pub(super) mod limits;
 pub(super) mod load;
 pub(super) mod plans;
+mod preparation;
 pub(super) mod recovery;
 pub(super) mod restore;
 pub(super) mod settings;

@@ -511,6 +511,11 @@ impl Param {
             Param::Forget => {
                 (false, flag(), "Whether to remove a backup that has ended from the list. Its files stay.")
             }
+            Param::Prepare => (
+                false,
+                flag(),
+                "Whether a split first prepares the name index of its new shard. The response is 503 until then.",
+            ),
             Param::From => (false, bound(), "The first name, inclusive."),
             Param::Grace => (
                 false,

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     group::{observed, propose},
-    splits::{SPLIT_TIMEOUT, splittable},
+    splits::{SPLIT_TIMEOUT, splittable, until_prepared},
     state::Coordinator,
 };
 use crate::cluster::{replica::CoordinatorReplica, rpc::load::SampleRequests};
@@ -73,7 +73,7 @@ async fn cut_shard(
     let (router, call) = (&coordinator.node.router, SampleRequests { group });
     let cuts =
         scaling::cuts(arc, &router.call_worker(leader, &call, Instant::now() + SPLIT_TIMEOUT).await?, pieces);
-    // A child builds its name index anew. From the top down, each row gets into only one child.
+    // Each child needs a name index. From the top down, each row gets into only one child.
     for at in cuts.iter().rev() {
         split_at(coordinator, coordinators, group, *at).await?;
         tracing::info!(shard = %group, %at, "split a shard for its load");
@@ -91,10 +91,10 @@ async fn split_at(
     let deadline = Instant::now() + SPLIT_TIMEOUT;
     loop {
         let split = async {
+            until_prepared(coordinator, coordinators, group, at).await?;
             let (epoch, ..) = splittable(coordinator, coordinators, group)?;
-            propose(coordinators, &Command::Scale(Scaling::Split { epoch, group, at }), deadline)
-                .await?
-                .into_result()
+            let command = Command::Scale(Scaling::Split { epoch, group, at });
+            propose(coordinators, &command, Instant::now() + SPLIT_TIMEOUT).await?.into_result()
         };
         match split.await {
             Err(Error::Refused(_) | Error::Unavailable(_))

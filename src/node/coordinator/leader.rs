@@ -174,7 +174,13 @@ fn split_for_size(coordinator: &Arc<Coordinator>, group: &CoordinatorReplica, sh
         if weight.is_ok_and(|bytes| bytes < least_bytes) {
             return tracing::debug!(%shard, "a large shard has mostly replaced values");
         }
-        match splits::split_shard(&coordinator, &group, shard, place, deadline).await {
+        let split = async {
+            let (_, at) = splits::position(&coordinator, &group, shard, place, deadline).await?;
+            splits::until_prepared(&coordinator, &group, shard, at).await?;
+            let (place, deadline) = (SplitPosition::Chosen(at), Instant::now() + SPLIT_TIMEOUT);
+            splits::split_shard(&coordinator, &group, shard, place, deadline).await
+        };
+        match split.await {
             Ok((child, at)) => {
                 coordinator.observations.lock().clear_split(shard);
                 tracing::info!(%shard, %child, %at, "split a large shard");

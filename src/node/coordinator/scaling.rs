@@ -63,7 +63,7 @@ pub(super) async fn run(coordinator: Arc<Coordinator>, coordinators: Coordinator
             tracing::info!(?step, %error, "follow the number of workers");
             if let Some(map) = coordinator.shared.state().map() {
                 match step {
-                    // Another command came first, and a split has cost nothing.
+                    // Another command came first, and the shard keeps what it has prepared.
                     Step::Split { .. } if map.epoch != epoch => {}
                     Step::Split { group, .. } | Step::Merge { group } => {
                         rest.postpone(group, &map.settings, now_ms());
@@ -115,8 +115,9 @@ async fn take(
             let place = at.map_or(SplitPosition::MiddleOfData, SplitPosition::At);
             let deadline = Instant::now() + SPLIT_TIMEOUT;
             let (_, at) = splits::position(coordinator, coordinators, group, place, deadline).await?;
+            splits::until_prepared(coordinator, coordinators, group, at).await?;
             let command = Command::Scale(Scaling::Split { epoch, group, at });
-            propose(coordinators, &command, deadline).await?.into_result()?;
+            propose(coordinators, &command, Instant::now() + SPLIT_TIMEOUT).await?.into_result()?;
             tracing::info!(shard = %group, %at, "split a shard for the workers");
             Ok(())
         }

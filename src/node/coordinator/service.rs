@@ -44,7 +44,7 @@ use crate::cluster::{
         heartbeat::{Heartbeat, HeartbeatAck},
         load::GetLoad,
         merge::MergeShards,
-        names::GetIndexes,
+        names::{GetIndexes, PrepareSplit},
         plans::{ApplyPlan, DryRun, MakePlan},
         restore::{AdoptSettings, AdvanceRestore},
         settings::{ChangeSettings, GetSettings, GetVersions, RaiseVersion},
@@ -92,6 +92,13 @@ pub(in crate::node) async fn handle(
             let place = at.map_or(SplitPosition::Middle, SplitPosition::At);
             group.read_barrier(deadline).await?;
             splits::split_shard(coordinator, &group, shard, place, deadline).await
+        },
+        PrepareSplit(PrepareSplit { group: shard, at }) => {
+            let place = at.map_or(SplitPosition::Middle, SplitPosition::At);
+            group.read_barrier(deadline).await?;
+            splits::check_is_led(coordinator, &group, shard)?;
+            let (_, at) = splits::position(coordinator, &group, shard, place, deadline).await?;
+            Ok((at, splits::prepare(coordinator, &group, shard, at, deadline).await?))
         },
         MergeShards(operation) => merges::merge(coordinator, &group, operation, deadline).await,
         ChangeBackup(ChangeBackup(change)) => backups::change(coordinator, &group, change, deadline).await,

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use quoring_api::{
     error::Error,
+    format::ClusterVersion,
     ids::{Epoch, GroupId, KeyRange, NodeId, Position},
 };
 use quoring_core::{
@@ -21,12 +22,18 @@ use super::{
     state::{Coordinator, not_bootstrapped},
 };
 use crate::{
-    cluster::{replica::CoordinatorReplica, rpc::shard::FindSplitPoint},
+    cluster::{
+        replica::CoordinatorReplica,
+        rpc::{names::PrepareIndex, shard::FindSplitPoint},
+    },
     node::recovery,
 };
 
 /// Time limit for an automatic split. The shard's leader may have to flush much data to find the middle.
 pub(super) const SPLIT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Interval between checks whether a split is prepared.
+const PREPARATION_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Interval between checks for splits that a recovery has lost, and the time limit for committing them.
 const LOST_SPLITS_INTERVAL: Duration = Duration::from_secs(2);
@@ -41,6 +48,8 @@ pub(super) enum SplitPosition {
     /// In the middle of the shard's data. Halving the arc does not help a shard that is too large because of
     /// one row. No operator asks for this.
     MiddleOfData,
+    /// At this position, which the coordinators have chosen themselves.
+    Chosen(Position),
 }
 
 /// Splits a shard in the map. Runs on the coordinators' leader.
@@ -55,7 +64,7 @@ pub(super) async fn split_shard(
         let (epoch, at) = position(coordinator, coordinators, group, place, deadline).await?;
         // If the setting is not that of `epoch`, the command is refused.
         let command = match coordinator.with_map(|map| map.settings.auto_shards)? {
-            true if place == SplitPosition::MiddleOfData => {
+            true if matches!(place, SplitPosition::Chosen(_)) => {
                 Command::Scale(Scaling::Split { epoch, group, at })
             }
             _ => Command::Split { epoch, group, at },
@@ -86,7 +95,7 @@ pub(super) async fn position(
     let (epoch, key_range, partitioner, leader) = splittable(coordinator, coordinators, group)?;
     let by_data = place == SplitPosition::MiddleOfData || !partitioner.spreads_evenly();
     let at = match place {
-        SplitPosition::At(at) => at,
+        SplitPosition::At(at) | SplitPosition::Chosen(at) => at,
         SplitPosition::Middle | SplitPosition::MiddleOfData if key_range.start == key_range.last() => {
             return Err(Error::Refused(format!(
                 "shard {group} covers a single position, which cannot be split"
@@ -98,6 +107,65 @@ pub(super) async fn position(
         SplitPosition::Middle | SplitPosition::MiddleOfData => key_range.middle(),
     };
     Ok((epoch, at))
+}
+
+/// Tells an election from the lasting refusals of [`splittable`], because a preparation outlasts it.
+pub(super) fn check_is_led(
+    coordinator: &Coordinator,
+    coordinators: &CoordinatorReplica,
+    group: GroupId,
+) -> Result<(), Error> {
+    let state = coordinator.shared.state();
+    let map = state.map().ok_or_else(not_bootstrapped)?;
+    state.require_shard(group)?;
+    let observed = observed(coordinator, &state, map, coordinators, Instant::now());
+    let leader = observed.shards.get(&group).and_then(|report| report.leader);
+    leader.map(drop).ok_or_else(|| Error::Unavailable(format!("shard {group} has no leader")))
+}
+
+/// Has a shard go on preparing its split. Returns the reply to [`PrepareIndex`].
+pub(super) async fn prepare(
+    coordinator: &Coordinator,
+    coordinators: &CoordinatorReplica,
+    group: GroupId,
+    at: Position,
+    deadline: Instant,
+) -> Result<Option<u64>, Error> {
+    let (_, key_range, _, leader) = splittable(coordinator, coordinators, group)?;
+    let is_within = key_range.contains(at) && at != key_range.start;
+    if !is_within || coordinator.with_map(|map| map.settings.version)? < ClusterVersion::LARGE_SHARDS {
+        return Ok(None);
+    }
+    let reply = coordinator.node.router.call_worker(leader, &PrepareIndex { group, at }, deadline).await;
+    reply.map_err(|error| {
+        Error::Unavailable(format!("the leader of shard {group} cannot prepare its split: {error}"))
+    })
+}
+
+/// Waits until a split is prepared, for as long as the preparation makes progress.
+pub(super) async fn until_prepared(
+    coordinator: &Coordinator,
+    coordinators: &CoordinatorReplica,
+    group: GroupId,
+    at: Position,
+) -> Result<(), Error> {
+    let (mut passed, mut deadline) = (None, Instant::now() + SPLIT_TIMEOUT);
+    while coordinators.is_leader() && Instant::now() < deadline {
+        match prepare(coordinator, coordinators, group, at, deadline).await {
+            Ok(None) => return Ok(()),
+            Ok(entries) if entries != passed => {
+                (passed, deadline) = (entries, Instant::now() + SPLIT_TIMEOUT);
+                // No second split for the shard's size may begin meanwhile.
+                coordinator.observations.lock().start_split(group, Duration::ZERO, Instant::now());
+            }
+            Ok(_) | Err(Error::Unavailable(_)) => {}
+            Err(Error::Refused(_))
+                if passed.is_some() && check_is_led(coordinator, coordinators, group).is_err() => {}
+            Err(error) => return Err(error),
+        }
+        sleep(PREPARATION_POLL_INTERVAL).await;
+    }
+    Err(Error::Unavailable(format!("the preparation of the split of shard {group} makes no progress")))
 }
 
 /// Asks the leader of a shard for the middle of its data.

@@ -3,6 +3,7 @@
 pub(crate) mod body;
 pub(crate) mod id;
 
+use futures_util::future::join_all;
 use hyper::{StatusCode, header::IF_MATCH};
 use quoring_api::bodies::plans::{ChangePlan, Preview, Verdict};
 use quoring_core::{
@@ -65,6 +66,14 @@ pub(crate) async fn apply(mut call: Call) -> Result<Response, Problem> {
     if conditions.evaluate_read(planned.0) != conditions::Verdict::Serve {
         return Err(failed(format!("this plan has the ETag \"{planned}\"; for another map, plan again")));
     }
+    let mut preparations = Vec::new();
+    let is_outdated = call.backend().map().is_some_and(|map| map.epoch > planned);
+    for order in approval.orders.iter().filter(|_| !is_outdated) {
+        if let Operation::Split(shard, at) = order {
+            preparations.push(super::preparation::wait(&call, *shard, *at));
+        }
+    }
+    join_all(preparations).await.into_iter().try_for_each(|prepared| prepared.map(drop))?;
     let request = ApplyPlan { approval, is_dry_run: call.is_dry_run };
     match call.backend().coordinate(request, call.deadline).await? {
         Applied::Done(preview) => {

@@ -6,6 +6,7 @@ mod keyspaces;
 mod lease_sweep;
 mod leases;
 pub(in crate::node) mod names;
+pub(in crate::node) mod preparation;
 mod reclaim;
 pub(in crate::node) mod runner;
 mod served_time;
@@ -47,6 +48,7 @@ pub(super) async fn run(runner: Arc<Runner>) {
             // Until a new leader knows that its shard has no timers, its first entry would carry a refund.
             if !is_searching {
                 shard.offer(names::BuildIndex);
+                shard.offer(preparation::PrepareChild::default());
             }
             shard.offer(reclaim::Reclaim);
         }

@@ -22,12 +22,7 @@ impl Job for BuildIndex {
     const PACE: Pace = Pace { concurrency: MAX_CONCURRENT_INDEX_BUILDS, rest: Rest::Times(1), ..Pace::USUAL };
 
     fn is_due(&mut self, Led { map, group, .. }: &Led) -> bool {
-        map.settings.version >= ClusterVersion::TRANSACTIONS
-            && is_incomplete(group)
-            && group.holds().frozen().is_none()
-            && group.room().growth == Admission::Pass
-            // A replica that meets a bad block while it applies a step stops.
-            && !group.has_corrupt_store()
+        map.settings.version >= ClusterVersion::TRANSACTIONS && is_incomplete(group) && may_step(group)
     }
 
     async fn step(&mut self, shard: &Led) -> Result<bool, Error> {
@@ -37,6 +32,12 @@ impl Job for BuildIndex {
         shard.group.propose(rpc::encode(&<Proposal>::BuildIndex), step_deadline()).await?;
         Ok(true)
     }
+}
+
+/// Returns whether a shard can take a step of work on a name index now.
+pub(super) fn may_step(group: &ShardReplica) -> bool {
+    // A replica that meets a bad block while it applies a step stops.
+    group.holds().frozen().is_none() && group.room().growth == Admission::Pass && !group.has_corrupt_store()
 }
 
 fn is_incomplete(group: &ShardReplica) -> bool {

@@ -1,0 +1,143 @@
+//! Prepares the name index for a split while somebody keeps asking for it, and removes it afterwards.
+//!
+//! Only the shard's state is durable. The wish is in the leader's memory, so a coordinator or a command that
+//! dies leaves nothing behind for long.
+
+use std::{mem, time::Duration};
+
+use futures_util::future::try_join_all;
+use quoring_api::{
+    bodies::status::IndexState,
+    error::Error,
+    ids::{GroupId, KeyRange, Position},
+};
+use quoring_core::{
+    additions::{AddedProposal, AnyProposal},
+    shard::names::{
+        self, MAX_INDEX_STEP_CELLS,
+        preparation::{self, Preparation},
+    },
+};
+use tokio::time::Instant;
+
+use super::{
+    names::{BuildIndex, may_step},
+    runner::{Job, Led, Pace, step_deadline},
+};
+use crate::{
+    cluster::{
+        replica::{
+            ShardReplica,
+            shard::{WantedSplit, unavailable},
+        },
+        rpc,
+    },
+    node::{
+        state::Node,
+        worker::replicas::{find_split_point, replica},
+    },
+    runtime::tasks::spawn_blocking,
+};
+
+/// A preparation is abandoned if nobody has asked for it for this long.
+const PREPARATION_TTL: Duration = Duration::from_secs(120);
+
+/// It gives way to another position after this time. Two callers would otherwise undo each other's work.
+const PREPARATION_PRECEDENCE: Duration = Duration::from_secs(10);
+
+/// A round has one step for each such time that the round before it took, and at most this many. Single steps
+/// in a busy log would never catch up with a load of ascending names.
+const PREPARATION_TIME_PER_STEP: Duration = Duration::from_millis(40);
+const MAX_PREPARATION_STEPS: u128 = 16;
+
+#[derive(Default)]
+pub(super) struct PrepareChild {
+    last_round: Duration,
+}
+
+impl Job for PrepareChild {
+    const NAME: &str = "prepare a split";
+    const PACE: Pace = BuildIndex::PACE;
+
+    fn is_due(&mut self, Led { group, .. }: &Led) -> bool {
+        let is_unreached =
+            |(state, at): (_, Option<_>)| state != at.map_or(Preparation::None, Preparation::Ready);
+        state_and_goal(group).is_ok_and(is_unreached) && may_step(group)
+    }
+
+    async fn step(&mut self, shard: &Led) -> Result<bool, Error> {
+        if !self.is_due(shard) {
+            return Ok(false);
+        }
+        let step =
+            AddedProposal::PrepareSplit { at: goal(&shard.group)?, max_entries: MAX_INDEX_STEP_CELLS as u32 };
+        let (step, began) = (rpc::encode(&<AnyProposal>::Added(step)), Instant::now());
+        let steps = (mem::take(&mut self.last_round).as_millis() / PREPARATION_TIME_PER_STEP.as_millis())
+            .clamp(1, MAX_PREPARATION_STEPS);
+        try_join_all((0..steps).map(|_| shard.group.propose(step.clone(), step_deadline()))).await?;
+        self.last_round = began.elapsed();
+        Ok(true)
+    }
+}
+
+/// Returns the position at which a split of a shard that is led here is being prepared.
+fn goal(group: &ShardReplica) -> Result<Option<Position>, Error> {
+    Ok(state_and_goal(group)?.1)
+}
+
+fn state_and_goal(group: &ShardReplica) -> Result<(Preparation, Option<Position>), Error> {
+    let (view, shard, term) = (group.view()?, group.any_shard(), leader_term(group)?);
+    let (state, _) = preparation::progress(&view, shard).map_err(unavailable)?;
+    let mut wanted = group.wanted_split().lock();
+    // A new leader goes on with the work of its predecessor.
+    let inherited = || Some(WantedSplit { at: state.position()?, term, asked: Instant::now() });
+    let is_valid =
+        |it: &WantedSplit| it.term == term && preparation::is_possible(&view, shard, it.at) == Ok(true);
+    *wanted = wanted.filter(is_valid).or_else(inherited);
+    Ok((state, wanted.filter(|it| it.asked.elapsed() < PREPARATION_TTL).map(|it| it.at)))
+}
+
+fn leader_term(group: &ShardReplica) -> Result<u64, Error> {
+    group.leader_term().ok_or_else(|| Error::NotLeader { leader: group.leader() })
+}
+
+/// Answers [`rpc::names::PrepareIndex`]. A shard that cannot prepare, as on a full disk, splits without.
+pub(in crate::node) async fn ask(node: &Node, group: GroupId, at: Position) -> Result<Option<u64>, Error> {
+    let group = replica(node, group)?;
+    let look = move || {
+        let (view, shard, term) = (group.view()?, group.any_shard(), leader_term(&group)?);
+        // The child's index is a copy of the parent's, so that one comes first.
+        let own = names::progress(&view, shard).map_err(unavailable)?;
+        if may_step(&group) && matches!(own.state, IndexState::Off | IndexState::Building) {
+            return Ok(Some(own.cells_done));
+        }
+        if !may_step(&group)
+            || !preparation::is_possible(&view, shard, at).map_err(unavailable)?
+            || preparation::is_needless(&view, shard).map_err(unavailable)?
+        {
+            return Ok(None);
+        }
+        let (state, entries) = preparation::progress(&view, shard).map_err(unavailable)?;
+        let mut wanted = group.wanted_split().lock();
+        if wanted.is_none_or(|other| other.at == at || other.asked.elapsed() >= PREPARATION_PRECEDENCE) {
+            *wanted = Some(WantedSplit { at, term, asked: Instant::now() });
+        }
+        Ok((state != Preparation::Ready(at)).then_some(entries))
+    };
+    spawn_blocking(look).await.map_err(unavailable)?
+}
+
+/// Returns the middle of a shard's data. It stays while a split is being prepared there, because a middle
+/// that drifts would need ever new preparations.
+pub(in crate::node) async fn middle(
+    node: &Node,
+    id: GroupId,
+    arc: KeyRange,
+) -> Result<Option<Position>, Error> {
+    let group = replica(node, id)?;
+    let last = *group.last_middle().lock();
+    if last.is_some() && goal(&group)? == last {
+        return Ok(last);
+    }
+    find_split_point(node, id, arc).await.inspect(|found| *group.last_middle().lock() = *found)
+}
