@@ -3,7 +3,7 @@
 //! There are two bounds. Entries that every member has are purged as soon as they amount to some MiB on the
 //! node, which is before their segments have to be recycled: thus most entries are written to the WAL and
 //! never again. Entries that a member lacks, because it is away or is being sent a snapshot, are retained for
-//! it up to a larger bound: entries are cheaper than a snapshot of a whole shard. Followers retain them, too,
+//! it up to half the size of the state: entries are cheaper than a snapshot. Followers retain them, too,
 //! as their leader tells them the replicated index: one of them may have to lead before the member has caught
 //! up.
 //!
@@ -19,9 +19,11 @@ use quoring_api::{error::Error, ids::NodeId};
 use super::{group::Group, host::Host, types::LogId};
 use crate::runtime::tasks::spawn_blocking;
 
-/// Log bytes retained for lagging members, per group.
+/// Lagging members get the state's size divided by this. An entry costs more to apply than a snapshot's cell.
+const LAGGING_STATE_DIVISOR: u64 = 2;
+/// Log bytes retained for lagging members, per group, however small its state is.
 const LAGGING_GROUP_BYTES: u64 = 32 << 20;
-/// Log bytes retained for lagging members, for all groups of a node together.
+/// The same for all groups of a node together.
 const LAGGING_NODE_BYTES: u64 = 1 << 30;
 /// Log bytes retained for lagging members, per group, however full the disk is.
 const MIN_LAGGING_BYTES: u64 = 1 << 20;
@@ -44,7 +46,7 @@ const ANNOUNCE_STEPS: u64 = 8;
 pub struct LogLimits {
     /// All logs of the node are compacted once this many bytes could be purged in total.
     pub reclaimable_bytes: u64,
-    /// Entries retained per group for a member that lacks them, in any case no more than some MiB.
+    /// Entries retained per group for a member that lacks them, within the bound on their bytes.
     pub retain_for_lagging: u64,
     /// Entries always kept per group, for members that are slightly behind.
     pub keep: u64,
@@ -57,7 +59,7 @@ impl LogLimits {
     pub fn within(log_memtables_bytes: u64) -> Self {
         Self {
             reclaimable_bytes: log_memtables_bytes / 4,
-            retain_for_lagging: 64 << 10,
+            retain_for_lagging: u64::MAX,
             keep: 2048,
             keep_bytes: log_memtables_bytes / 32,
         }
@@ -83,6 +85,8 @@ struct LogState {
     retained: Option<u64>,
     /// The disk space that all logs of the node may take for lagging members; `None` if it is not measured.
     room_bytes: Option<u64>,
+    /// The size of the state; 0 if it does not matter.
+    state_bytes: u64,
     entries: u64,
     bytes: u64,
 }
@@ -133,7 +137,8 @@ impl LogState {
         let groups = groups.max(1);
         let upto = self.retained.map_or(upto, |retained| upto.min(retained));
         let room_bytes = self.room_bytes.map_or(u64::MAX, |room| (room / groups).max(MIN_LAGGING_BYTES));
-        let lagging_bytes = LAGGING_GROUP_BYTES.min(LAGGING_NODE_BYTES / groups).min(room_bytes);
+        let lagging_bytes =
+            least_lagging_bytes(groups).max(self.state_bytes / LAGGING_STATE_DIVISOR).min(room_bytes);
         let upto = match self.replicated_index.map(|replicated_index| upto.min(replicated_index)) {
             // The rest is small enough to be retained for the lagging members.
             Some(replicated_index)
@@ -148,6 +153,10 @@ impl LogState {
         let keep = limits.keep.min(limits.keep_bytes / groups / entry_bytes);
         upto.saturating_sub(keep)
     }
+}
+
+fn least_lagging_bytes(groups: u64) -> u64 {
+    LAGGING_GROUP_BYTES.min(LAGGING_NODE_BYTES / groups)
 }
 
 impl Host {
@@ -169,6 +178,14 @@ impl Host {
             let least = if group.has_full_disk() { reserve_bytes / LAGGING_RESERVE_DIVISOR } else { 0 };
             let most = group.backlog_limit.load(Ordering::Relaxed).saturating_mul(count);
             log.room_bytes = Some(room_bytes.max(least).min(most));
+            if log.replicated_index.is_none_or(|index| index >= log.purged) {
+                group.has_outrun_member.store(false, Ordering::Relaxed);
+            }
+            if log.bytes > least_lagging_bytes(count) && !group.has_outrun_member.load(Ordering::Relaxed) {
+                let group = group.clone();
+                let measured = spawn_blocking(move || group.rules.state_bytes(&group.reader, None)).await;
+                log.state_bytes = measured.ok().flatten().unwrap_or(0);
+            }
         }
         self.bound_retention_by_state(&mut logs, limits).await;
         self.bound_retention_by_disk(&mut logs, limits);
@@ -180,6 +197,10 @@ impl Host {
             }
             let upto = log.purge_index(limits, count);
             if upto > log.purged {
+                // A low replicated index alone proves nothing: a new leader has 0 for a member that is away.
+                if log.replicated_index.is_some_and(|index| index < upto) {
+                    group.has_outrun_member.store(true, Ordering::Relaxed);
+                }
                 // Fails only when the group has stopped.
                 let _ = group.raft.trigger().purge_log(upto).await;
                 // A member that is only slightly behind has had one round to get past the last purge.
@@ -268,6 +289,7 @@ impl Host {
                 },
                 retained: group.signals.retention.limit(leads.then_some(matched), last),
                 room_bytes: None,
+                state_bytes: 0,
                 entries: size.entries,
                 bytes: size.bytes,
             }
@@ -351,6 +373,17 @@ mod tests {
         let purged =
             |room_mib: u64| LogState { room_bytes: Some(room_mib << 20), ..lagging }.purge_index(&LIMITS, 2);
         assert_eq!([60, 59, 0].map(purged), [410, 440, 440]);
+    }
+
+    #[test]
+    fn a_large_state_keeps_half_its_size_within_the_free_space() {
+        // The member lacks 290 entries of 1 MiB.
+        let lagging = LogState { bytes: 600 << 20, replicated_index: Some(410), ..log() };
+        let purged = |(state_mib, room_mib): (u64, u64)| {
+            LogState { state_bytes: state_mib << 20, room_bytes: Some(room_mib << 20), ..lagging }
+                .purge_index(&LIMITS, 2)
+        };
+        assert_eq!([(580, 580), (579, 580), (580, 579)].map(purged), [410, 700, 700]);
     }
 
     /// A replica that is being sent a snapshot has nothing yet.

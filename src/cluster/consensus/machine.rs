@@ -4,7 +4,7 @@ use std::any::Any;
 
 use bytes::Bytes;
 use quoring_api::{command::Timestamp, error::Error, format::ClusterVersion};
-use raft_store::{Fatal, Machine, OwnedKeys, SnapshotSource, Txn, View, types::Replies};
+use raft_store::{Fatal, Machine, OwnedKeys, Reader, SnapshotSource, Txn, View, types::Replies};
 
 /// The rules of a group's log. The group keeps this value, so the layer above also keeps in it what it has
 /// for each replica.
@@ -36,6 +36,12 @@ pub(crate) trait Rules: Any + Send + Sync {
 
     /// Tells a follower that a leader that [is serving](Self::is_serving) is about to hand over to it.
     fn expect_transfer(&self) {}
+
+    /// Returns about how many bytes of the disk the state takes, up to a key or in all; `None` if that is
+    /// unknown. Blocks.
+    fn state_bytes(&self, _state: &Reader, _up_to: Option<&[u8]>) -> Option<u64> {
+        None
+    }
 }
 
 /// What the layer above keeps for all groups of a host.

@@ -16,7 +16,7 @@ use quoring_core::{
     coordinator::scaling::Span,
     shard::{self, AnyShard, IdempotencyUsage, SplitPoint, time::UNCONFIRMED_MS},
 };
-use raft_store::StoreError;
+use raft_store::{Reader, StoreError};
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -162,6 +162,18 @@ impl Rules for ShardPart {
 
     fn expect_transfer(&self) {
         self.holds.prelude.expect_transfer();
+    }
+
+    /// The siblings in the shard's space do not count.
+    fn state_bytes(&self, state: &Reader, up_to: Option<&[u8]>) -> Option<u64> {
+        let view = ShardView::of(state).ok()?;
+        let arc = shard::key_range(&view, self.shard).ok()?.unwrap_or(KeyRange::FULL);
+        let mut ranges = shard::cell_ranges_of(&view).ok()?(arc);
+        ranges.push(shard::names::preparation::own_entries(&view, self.shard).ok()?);
+        for (_, end) in &mut ranges {
+            *end = up_to.map_or(&end[..], |key| key.min(end)).to_vec();
+        }
+        Some(state.sizes_bytes(&ranges).ok()?.iter().sum())
     }
 }
 

@@ -80,6 +80,8 @@ pub struct Group {
     catch_up_to: Mutex<BTreeMap<NodeId, u64>>,
     /// The bytes of missed entries that a full member has space for; unlimited if none has said so.
     pub(super) backlog_limit: AtomicU64,
+    /// A purge has passed the slowest member, so no long log helps that member.
+    pub(super) has_outrun_member: AtomicBool,
     /// Held while this replica answers a vote request, and while it checks that it has not voted and starts
     /// its own election. Otherwise it could depose the candidate that it has just helped to elect.
     pub(super) vote_lock: tokio::sync::Mutex<()>,
@@ -208,6 +210,7 @@ impl Group {
             liveness,
             catch_up_to: Mutex::default(),
             backlog_limit: AtomicU64::new(u64::MAX),
+            has_outrun_member: AtomicBool::new(false),
             vote_lock: tokio::sync::Mutex::default(),
             transfer_term: AtomicU64::new(0),
             proposed_voters: Mutex::default(),
