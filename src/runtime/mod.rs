@@ -12,6 +12,7 @@ pub(crate) mod key_files;
 pub(crate) mod machine;
 pub(crate) mod memory;
 pub mod metrics;
+pub(crate) mod patience;
 pub(crate) mod phrases;
 pub(crate) mod read_cell;
 pub(crate) mod recent_log;

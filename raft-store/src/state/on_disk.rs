@@ -57,9 +57,9 @@ impl<'a> OnDisk<'a> {
         Ok(Some(OnDisk { db, pinned, _turn }))
     }
 
-    /// Returns the cells of a space from `from` on. Cells that are only in a memtable are not among them.
-    pub(super) fn scan(&self, space: u64, from: &[u8]) -> Scan<'_> {
-        let mut read = scan_options(space, from, None);
+    /// Returns the cells of a space in a range. Cells that are only in a memtable are not among them.
+    pub(super) fn scan(&self, space: u64, from: &[u8], to: Option<&[u8]>) -> Scan<'_> {
+        let mut read = scan_options(space, from, to);
         read.set_readahead_size(READAHEAD_BYTES);
         Scan::of(self.pinned.0, self.db.raw_iterator_opt(read))
     }

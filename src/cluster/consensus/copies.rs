@@ -2,7 +2,7 @@
 //! (`node::storage::custody`). A node that has noticed no damage may still have some, so the other node also
 //! has it read the copy, as a transfer would.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -10,10 +10,14 @@ use quoring_api::{
     error::Error,
     ids::{GroupId, KeyRange, NodeId},
 };
-use raft_store::{Damage, SnapshotPosition, types::StoredMembership};
+use raft_store::{Damage, types::StoredMembership};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::{group::Group, host::Host, rebuild::StateReport};
+
+/// The longest that one call reads a copy.
+const MAX_COPY_READ_TIME: Duration = Duration::from_secs(1);
 
 /// The voters that one entry has made: two sets during a change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,12 +129,16 @@ impl Host {
     /// or are written meanwhile, need no reading.
     pub async fn read_copy(&self, id: GroupId, after: Option<Bytes>) -> Result<Option<Bytes>, Error> {
         let source = self.state_source(id).await.map_err(Error::Unavailable)?;
-        let unreadable = |error: raft_store::StoreError| Error::Unavailable(error.to_string());
-        let read = source.chunk_on_disk(SnapshotPosition { seq: 0, after });
-        let chunk = self.throttled(read).await.map_err(unreadable)?;
-        if chunk.last {
-            return Ok(None);
-        }
-        Ok(chunk.cells(None).map_err(unreadable)?.pop().map(|(key, _)| Bytes::copy_from_slice(&key)))
+        // Opening the files costs by the size of the store, so each opening reads the bytes of a whole
+        // second. They are charged afterwards, and no other reading may pass the throttle before that.
+        let _turn = self.copy_turn.lock().await;
+        self.throttle.wait().await;
+        let (began, max_bytes) =
+            (Instant::now(), usize::try_from(self.throttle.rate()).unwrap_or(usize::MAX));
+        let read = source.check_on_disk(after, max_bytes, MAX_COPY_READ_TIME).await;
+        let (bytes, last) = read.map_err(|error| Error::Unavailable(error.to_string()))?;
+        self.throttle.charge(bytes);
+        self.throttle.sent(began.elapsed());
+        Ok(last)
     }
 }

@@ -45,7 +45,7 @@ impl Host {
             Err(malformed) => return reject(reply, malformed.into()),
         };
         if (method::STATE_REPORT..=method::STATE_CHUNK).contains(&method) {
-            return self.handle_state_call(method, id, body, reply);
+            return self.handle_state_call(from.peer().node, method, id, body, reply);
         }
         match self.get(id) {
             Some(group) => self.dispatch_to(group, from, method, body, reply),

@@ -18,7 +18,7 @@ use quoring_api::{
     error::Error,
     ids::{GroupId, NodeId},
 };
-use raft_store::{Chunk, Machine, SnapshotPosition, SnapshotSource, Store, StoreError};
+use raft_store::{Chunk, Machine, Store, StoreError};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, timeout_at},
@@ -38,7 +38,7 @@ use super::{
         signals::Signals,
     },
     room::Intake,
-    snapshot::{served_states::ServedStates, throttle::SnapshotThrottle, transfer::IncomingSnapshots},
+    snapshot::{incoming::IncomingSnapshots, served_states::ServedStates, throttle::SnapshotThrottle},
     types::Raft,
 };
 use crate::{
@@ -96,7 +96,9 @@ pub struct Host {
     pub(super) incoming_snapshots: IncomingSnapshots,
     /// The groups that have given up their states, and when a leader last offered a new one (`refill.rs`).
     pub(super) refills: Mutex<BTreeMap<GroupId, Instant>>,
-    pub(super) throttle: Arc<SnapshotThrottle>,
+    pub(crate) throttle: Arc<SnapshotThrottle>,
+    /// Held while a copy is read as evidence (`copies.rs`).
+    pub(super) copy_turn: tokio::sync::Mutex<()>,
     sent_appends: SentAppends,
     outbox: Outbox,
     pub(super) inbox: Inbox,
@@ -129,6 +131,7 @@ impl Host {
             incoming_snapshots,
             refills: Mutex::default(),
             throttle: Arc::default(),
+            copy_turn: tokio::sync::Mutex::default(),
             sent_appends: SentAppends::default(),
             outbox: Outbox::default(),
             inbox: Inbox::default(),
@@ -169,24 +172,15 @@ impl Host {
         attachment.downcast_ref().expect("only one type is ever attached to a host")
     }
 
-    /// Reads a chunk of a state, within this node's rate for all snapshots.
-    pub(crate) async fn read_chunk(
-        &self,
-        source: &SnapshotSource,
-        at: SnapshotPosition,
-    ) -> Result<Chunk, StoreError> {
-        self.throttled(source.chunk(at)).await
-    }
-
     /// Starts the read of a chunk once this node's rate for all snapshots allows it.
-    pub(super) async fn throttled(
+    pub(crate) async fn throttled(
         &self,
         read: impl Future<Output = Result<Chunk, StoreError>>,
     ) -> Result<Chunk, StoreError> {
         self.throttle.wait().await;
         let began = Instant::now();
         let chunk = read.await?;
-        self.throttle.refund(chunk.body.len());
+        self.throttle.charge(chunk.body.len());
         self.throttle.sent(began.elapsed());
         Ok(chunk)
     }

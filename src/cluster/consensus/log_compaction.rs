@@ -182,10 +182,11 @@ impl Host {
                 group.has_outrun_member.store(false, Ordering::Relaxed);
             }
             if log.bytes > least_lagging_bytes(count) && !group.has_outrun_member.load(Ordering::Relaxed) {
-                let group = group.clone();
-                let measured = spawn_blocking(move || group.rules.state_bytes(&group.reader, None)).await;
-                log.state_bytes = measured.ok().flatten().unwrap_or(0);
+                let (group, peak) = (group.clone(), group.peak_state_bytes.load(Ordering::Relaxed));
+                let measured = spawn_blocking(move || group.state_bytes(None)).await;
+                log.state_bytes = measured.ok().flatten().unwrap_or(0).max(peak);
             }
+            group.peak_state_bytes.store(log.state_bytes, Ordering::Relaxed);
         }
         self.bound_retention_by_state(&mut logs, limits).await;
         self.bound_retention_by_disk(&mut logs, limits);

@@ -8,7 +8,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use quoring_api::{error::Error, ids::GroupId};
+use quoring_api::{
+    error::Error,
+    ids::{GroupId, NodeId},
+};
 use raft_store::{Chunk, Damage, SnapshotContents, SnapshotData, SnapshotPosition, SnapshotSource};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -16,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     forms::{Form, form},
     host::Host,
-    snapshot::served_states::SERVED_STATE_IDLE,
+    snapshot::{chunk_size::ChunkSize, served_states::SERVED_STATE_IDLE},
     wire::{self, Answer, method},
 };
 use crate::{
@@ -24,7 +27,10 @@ use crate::{
         error_text::Contention,
         peer::{ConnectionClass, Peer, Reply},
     },
-    runtime::tasks::{spawn, spawn_blocking},
+    runtime::{
+        patience::Patience,
+        tasks::{spawn, spawn_blocking},
+    },
 };
 
 /// Timeout of a state report, which takes a flush at most.
@@ -55,6 +61,9 @@ pub(super) type OpenedState = (u64, SnapshotContents);
 
 /// The id of an opened state, and the position of the chunk to read.
 type ChunkRequest = (u64, u64, Option<Bytes>);
+
+/// The same with the size of the chunk, which a node of 0.3.0 ignores.
+type SizedChunkRequest = (ChunkRequest, u64);
 
 impl Host {
     /// Reports from now on that this node is about to discard its state, and then stops all groups, so that
@@ -93,13 +102,20 @@ impl Host {
     }
 
     /// Handles another node's request for a state.
-    pub(super) fn handle_state_call(self: &Arc<Self>, method: u8, group: GroupId, body: Bytes, reply: Reply) {
+    pub(super) fn handle_state_call(
+        self: &Arc<Self>,
+        from: Option<NodeId>,
+        method: u8,
+        group: GroupId,
+        body: Bytes,
+        reply: Reply,
+    ) {
         let host = self.clone();
         spawn(async move {
             reply.send(match method {
                 method::STATE_REPORT => wire::answer(&host.durable_state_report(group, &body).await),
                 method::STATE_OPEN => wire::answer(&host.open_state(group).await),
-                _ => wire::answer(&host.read_state_chunk(&body).await),
+                _ => wire::answer(&host.read_state_chunk(from, &body).await),
             });
         });
     }
@@ -140,13 +156,14 @@ impl Host {
         Ok(opened)
     }
 
-    async fn read_state_chunk(&self, body: &[u8]) -> Answer<Bytes> {
-        let (id, seq, after): ChunkRequest = wire::read(body)?;
+    async fn read_state_chunk(&self, from: Option<NodeId>, body: &[u8]) -> Answer<Bytes> {
+        let ((id, seq, after), bytes): SizedChunkRequest =
+            wire::read(body).or_else(|_| wire::read(body).map(|request| (request, 0)))?;
         let source = self.served_states.touch(id).ok_or("this state is no longer served")?;
-        let chunk = self
-            .read_chunk(&source, SnapshotPosition { seq, after })
-            .await
-            .map_err(|error| error.to_string())?;
+        let position = SnapshotPosition { seq, after: after.clone() };
+        let chunk = self.throttled(source.chunk_within(position, None, ChunkSize::granted(bytes))).await;
+        let chunk = chunk.map_err(|error| error.to_string())?;
+        from.inspect(|to| self.throttle.transfers.note(GroupId(source.group()), *to, after, &chunk));
         Ok([&chunk.header()[..], &chunk.body].concat().into())
     }
 
@@ -168,7 +185,9 @@ impl Host {
         let failed = |error: &dyn std::fmt::Display| Error::Unavailable(error.to_string());
         let needs = self.store().min_snapshot_index(group.0);
         let meter = self.incoming_snapshots.meter(group).map_err(Error::Unavailable)?;
+        let asked = Instant::now();
         let report = self.request_state_report(group, peer).await?;
+        let (mut size, mut patience) = (ChunkSize::new(asked.elapsed()), Patience::new());
         let is_of_use = match report {
             StateReport::Intact(applied) => applied >= needs,
             // Each attempt at the damaged group itself would occupy one of the few states that a node serves.
@@ -185,11 +204,17 @@ impl Host {
         let mut sink = self.store().receive_snapshot(group.0, contents);
         while !sink.is_complete() {
             let SnapshotPosition { seq, after } = sink.position();
-            let request: ChunkRequest = (id, seq, after);
-            let body = wire::message(group, &request);
-            let chunk: Bytes = self
-                .call_for_state(peer, ConnectionClass::Bulk, method::STATE_CHUNK, body, STATE_CHUNK_TIMEOUT)
-                .await?;
+            let request: SizedChunkRequest = ((id, seq, after), size.bytes as u64);
+            let (body, began) = (wire::message(group, &request), Instant::now());
+            let call = self.call_for_state(
+                peer,
+                ConnectionClass::Bulk,
+                method::STATE_CHUNK,
+                body,
+                STATE_CHUNK_TIMEOUT,
+            );
+            let Some(chunk) = patience.judge::<Bytes, _>(call.await).await? else { continue };
+            size.adapt(began.elapsed(), self.throttle.rate());
             meter.admit(chunk.len() as u64).await.map_err(Error::Unavailable)?;
             let chunk = Chunk::decode(chunk).map_err(|error| failed(&error))?;
             sink.push(chunk).await.map_err(|error| failed(&error))?;

@@ -87,6 +87,7 @@ kinds! {
     IDEMPOTENCY_RECORDS_FULL = "idempotency-records-full" Warning 5;
     WATCHERS_RESET = "watchers-reset" Warning 30;
     WATCH_LIMIT_NEAR = "watch-limit-near" Warning 5;
+    SNAPSHOTS_RUNNING = "snapshots-running" Notice 0;
 }
 
 #[cfg(test)]
@@ -114,7 +115,7 @@ mod tests {
             assert!(kind.pending.is_zero() || kind.pending == pending, "{alert}");
             without_alert.remove(kind.name);
         }
-        assert_eq!(without_alert, [NETWORK_CUT.name, SHARD_TIME_AHEAD.name].into());
+        assert_eq!(without_alert, [NETWORK_CUT.name, SHARD_TIME_AHEAD.name, SNAPSHOTS_RUNNING.name].into());
         let manual = include_str!("../../../docs/operations/monitoring.md");
         for kind in ALL {
             assert!(manual.contains(&format!("`{}`", kind.name)), "{}", kind.name);

@@ -46,7 +46,7 @@ impl Pin {
 
     /// Reads the chunk that follows a key, within the host's rate for all snapshots.
     pub async fn read(&self, host: &Host, after: Option<Bytes>) -> Result<Chunk, StoreError> {
-        host.read_chunk(&self.source, SnapshotPosition { seq: 0, after }).await
+        host.throttled(self.source.chunk(SnapshotPosition { seq: 0, after })).await
     }
 }
 

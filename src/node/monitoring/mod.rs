@@ -14,3 +14,4 @@ mod samples;
 pub(super) mod state;
 mod symptoms;
 mod tenants;
+mod transfers;

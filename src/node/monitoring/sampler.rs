@@ -63,6 +63,7 @@ fn measure(roles: &Roles, monitor: &Monitor) -> (Counters, Vitals, Vec<Finding>)
 
     let mut findings = Symptoms { roles, monitor, metrics: &exposition, now: &counters }.findings();
     findings.extend(keyspaces::findings(&roles.node, &keyspaces::measure(&roles.node)));
+    findings.extend(super::transfers::findings(&roles.node));
     (counters, vitals, findings)
 }
 

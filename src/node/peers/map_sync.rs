@@ -138,6 +138,7 @@ impl Node {
             return false;
         }
         self.set_directory(&map);
+        self.host.throttle.set_rate(map.all_settings().transfer_bytes_per_second);
         let ttl_ms = map.all_settings().token_cache_ttl_ms;
         let is_newer = self.router.install_map(map);
         // A longer TTL must not revive the tokens of the older map.

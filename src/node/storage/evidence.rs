@@ -39,6 +39,7 @@ use crate::{
         rpc::verify::{DescribeCopy, ReadCopy},
     },
     node::state::Node,
+    runtime::patience::Patience,
 };
 
 /// Time limit for a report on a copy, which takes a flush at most.
@@ -323,12 +324,15 @@ pub(super) async fn read_whole(
     peer: &Peer,
     attempt: &Attempt,
 ) -> Result<(), Error> {
-    let mut after = None;
+    // A retry may reach a new process. The reading is void then, as its caller has noted the old one.
+    let (mut request, mut patience) = (ReadCopy { group, after: None }, Patience::new());
     loop {
         let began = Instant::now();
-        after = node.router.call_node(peer, &ReadCopy { group, after }, began + READ_PART_TIMEOUT).await?;
+        let read = node.router.call_node(peer, &request, began + READ_PART_TIMEOUT).await;
+        let Some(after) = patience.judge(read).await? else { continue };
         attempt.count_part(began.elapsed());
-        if after.is_none() {
+        request.after = after;
+        if request.after.is_none() {
             return Ok(());
         }
     }

@@ -17,11 +17,11 @@ use crate::{
     runtime::tasks::spawn_blocking,
 };
 
-/// Size of the state that one call hashes, bytes.
-const DIGEST_STEP_BYTES: u64 = 1 << 20;
+/// One call hashes the bytes of a second, divided by this, so that round trips do not bound the rate.
+const DIGEST_STEPS_PER_SECOND: u64 = 4;
 
-/// Maximum rate at which a replica is hashed, bytes per second.
-const DIGEST_BYTES_PER_SECOND: u64 = 32 << 20;
+/// The most that one call hashes, bytes.
+const MAX_DIGEST_STEP_BYTES: u64 = 32 << 20;
 
 /// Time for a replica to apply the entry with a pin. One that gets a snapshot instead never does.
 const PIN_ARRIVAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -53,17 +53,19 @@ pub(in crate::node) async fn hash(node: &Node, request: HashReplica) -> Result<O
         sleep(PIN_ARRIVAL_INTERVAL).await;
     };
     let key_range = pin.key_range.unwrap_or(KeyRange::FULL);
-    let step = spawn_blocking(move || digest::step(&pin.view(), group, key_range, from, DIGEST_STEP_BYTES));
+    let rate = node.host.throttle.rate();
+    let step_bytes = MAX_DIGEST_STEP_BYTES.min(rate / DIGEST_STEPS_PER_SECOND);
+    let step = spawn_blocking(move || digest::step(&pin.view(), group, key_range, from, step_bytes));
     let step = match step.await.map_err(unavailable)? {
         Err(_) if node.host.store().is_corrupted() => return Ok(None),
         step => step.map_err(unavailable)?,
     };
     let mut bytes = step.digest.bytes;
     match step.next {
-        Some(_) => bytes = bytes.max(DIGEST_STEP_BYTES),
+        Some(_) => bytes = bytes.max(step_bytes),
         None => node.pins().release(id),
     }
-    let least = Duration::from_secs_f64(bytes as f64 / DIGEST_BYTES_PER_SECOND as f64);
+    let least = Duration::from_secs_f64(bytes as f64 / rate as f64);
     sleep(least.saturating_sub(began.elapsed())).await;
     Ok(Some(step))
 }

@@ -34,6 +34,8 @@ pub(crate) const PROPOSAL_BUDGET: Budget = Budget::new(8, 128 << 20);
 /// Commands that are sent ahead of the log, once for the node's leaders and once for its followers. Further
 /// commands travel in their appends.
 pub(crate) const AHEAD_BUDGET: Budget = Budget::new(32, 64 << 20);
+/// The chunk of one transfer to or from a distant node.
+pub(crate) const CHUNK_BUDGET: Budget = Budget::new(256, 16 << 20);
 /// Lines that wait for the audit log. Beyond this budget, the log counts as one that cannot be written.
 pub(crate) const AUDIT_BUDGET: Budget = Budget::new(64, 64 << 20);
 /// The default of `cache`. The kernel caches the same files in compressed form.

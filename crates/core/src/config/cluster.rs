@@ -63,6 +63,8 @@ cluster_settings! {
     pub consul_datacenters: Vec<String>,
     /// How long a node accepts tokens after the coordinators last confirmed its map, in milliseconds.
     pub token_cache_ttl_ms: u64,
+    /// The rate at which a node reads its state for snapshots, backups, repairs and comparisons.
+    pub transfer_bytes_per_second: u64,
     /// The schedule of backups, which is no row of the table.
     pub backup_schedule: Option<Schedule>,
     #[doc(hidden)]

@@ -106,6 +106,8 @@ pub static SETTINGS: &[Setting] = &[
     live("cluster.keyspace_auto_create", Unit::Flag { default: true,
         place: at(|to| &mut to.cluster.keyspaces.creates_on_use)
             .since(ClusterVersion::BIRTHS).restored().root_only() }),
+    live("cluster.transfer_bytes_per_second", size(MIB..=16 * 1024 * MIB, 32 * MIB,
+        at(|to| &mut to.cluster.transfer_bytes_per_second).since(ClusterVersion::LARGE_SHARDS))),
 ];
 
 /// A row of [`SETTINGS`].

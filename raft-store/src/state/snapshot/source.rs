@@ -4,6 +4,10 @@
 //! content and meta match exactly; newer content under an older log id would apply commands twice. Nothing is
 //! copied until a chunk is requested, and any chunk can be requested again.
 
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
 use crate::{
     error::StoreError,
     state::{
@@ -65,31 +69,84 @@ impl SnapshotSource {
     /// Reads the chunk at `position`: the start, or the position that a sink reports. The last chunk is
     /// marked.
     pub async fn chunk(&self, position: SnapshotPosition) -> Result<Chunk, StoreError> {
+        self.chunk_within(position, None, CHUNK_BYTES).await
+    }
+
+    /// Works as [`Self::chunk`], for the keys before `end`, and closes the chunk at `max_bytes`.
+    pub async fn chunk_within(
+        &self,
+        position: SnapshotPosition,
+        end: Option<Bytes>,
+        max_bytes: usize,
+    ) -> Result<Chunk, StoreError> {
         let source = self.clone();
-        blocking("read a snapshot", move || source.read(&position, None)).await
+        blocking("read a snapshot", move || source.read(&position, end.as_deref(), max_bytes, None)).await
     }
 
     /// Reads the cells at `position` as the disk holds them now, past every cache, to show that they are
     /// whole. The chunk lacks what is not flushed, so it is no part of the snapshot.
     pub async fn chunk_on_disk(&self, position: SnapshotPosition) -> Result<Chunk, StoreError> {
         let source = self.clone();
-        let read = move || source.read(&position, OnDisk::open(source.view.data())?.as_ref());
+        let read =
+            move || source.read(&position, None, CHUNK_BYTES, OnDisk::open(source.view.data())?.as_ref());
         blocking("read a copy", read).await
     }
 
-    fn read(&self, position: &SnapshotPosition, on_disk: Option<&OnDisk<'_>>) -> Result<Chunk, StoreError> {
+    /// Reads as [`Self::chunk_on_disk`] does, but keeps nothing, so that one opening of the files serves many
+    /// bytes. Returns their number, and the last key unless that was the end.
+    pub async fn check_on_disk(
+        &self,
+        after: Option<Bytes>,
+        max_bytes: usize,
+        max_time: Duration,
+    ) -> Result<(usize, Option<Bytes>), StoreError> {
+        let source = self.clone();
+        blocking("read a copy", move || {
+            let files = OnDisk::open(source.view.data())?;
+            let (began, mut bytes) = (Instant::now(), 0);
+            let last = source.walk(after.as_deref(), None, files.as_ref(), &mut |key, value| {
+                bytes += key.len() + value.len();
+                bytes < max_bytes && (bytes < CHUNK_BYTES || began.elapsed() < max_time)
+            })?;
+            Ok((bytes, last))
+        })
+        .await
+    }
+
+    fn read(
+        &self,
+        position: &SnapshotPosition,
+        end: Option<&[u8]>,
+        max_bytes: usize,
+        on_disk: Option<&OnDisk<'_>>,
+    ) -> Result<Chunk, StoreError> {
+        let mut body = Vec::new();
+        let last = self.walk(position.after.as_deref(), end, on_disk, &mut |key, value| {
+            put_cell(key, value, &mut body);
+            body.len() < max_bytes
+        })?;
+        Ok(Chunk::new(self.id, position.seq, last.is_none(), body.into()))
+    }
+
+    /// Visits the group's cells between two keys. Returns the key at which the visitor wanted no more.
+    fn walk(
+        &self,
+        after: Option<&[u8]>,
+        end: Option<&[u8]>,
+        on_disk: Option<&OnDisk<'_>>,
+        wants_more: &mut impl FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<Option<Bytes>, StoreError> {
         if self.view.is_diverged() {
             let reason = "the state of this node differs from that of other replicas";
             return Err(StoreError::SnapshotRefused { group: self.group, reason });
         }
         // The smallest key greater than `after`.
-        let mut from = position.after.as_ref().map_or_else(Vec::new, |after| [after.as_ref(), &[0]].concat());
-        let mut body = Vec::new();
+        let mut from = after.map_or_else(Vec::new, |after| [after, &[0]].concat());
         'runs: loop {
             let mut run: Option<KeyRun> = None;
             let cells = match on_disk {
-                Some(files) => files.scan(self.view.space(), &from),
-                None => self.view.scan_uncached(&from),
+                Some(files) => files.scan(self.view.space(), &from, end),
+                None => self.view.scan_uncached(&from, end),
             };
             for cell in cells {
                 let (key, value) = cell?;
@@ -107,14 +164,13 @@ impl SnapshotSource {
                         _ => {}
                     }
                 }
-                put_cell(&key, &value, &mut body);
-                if body.len() >= CHUNK_BYTES {
-                    return Ok(Chunk::new(self.id, position.seq, false, body.into()));
+                if !wants_more(&key, &value) {
+                    return Ok(Some(key));
                 }
             }
             break;
         }
-        Ok(Chunk::new(self.id, position.seq, true, body.into()))
+        Ok(None)
     }
 }
 

@@ -473,6 +473,11 @@ impl Group {
         self.signals.retention.sent_bytes()
     }
 
+    /// See [`Rules::state_bytes`].
+    pub(crate) fn state_bytes(&self, up_to: Option<&[u8]>) -> Option<u64> {
+        self.rules.state_bytes(&self.reader, up_to)
+    }
+
     /// Returns whether this node knows of damage to its store.
     pub fn has_corrupt_store(&self) -> bool {
         self.store.is_corrupted()

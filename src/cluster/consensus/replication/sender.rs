@@ -197,8 +197,7 @@ impl RaftNetworkV2<TypeConfig> for Sender {
         self.check_not_paused()?;
         let covered = snapshot.meta.last_log_id.map_or(0, |last| last.index);
         let sending = self.signals.retention.begin(self.member, covered);
-        // An urgent snapshot is not throttled.
-        let throttle = (!sending.is_urgent).then_some(&*self.throttle);
+        let throttle = &self.throttle;
         tokio::select! {
             closed = cancel => Err(closed.into()),
             result = transfer::send(&self.links, throttle, &sending, &self.to, self.group, vote, snapshot) => {

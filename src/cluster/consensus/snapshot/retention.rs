@@ -43,7 +43,7 @@ struct Constraint {
 /// A transfer in progress; it ends when this is dropped.
 pub(crate) struct RetentionGuard {
     retention: Retention,
-    member: NodeId,
+    pub(super) member: NodeId,
     number: u64,
     /// The log after the member's last snapshot could not be retained: this transfer has to be faster.
     pub(crate) is_urgent: bool,

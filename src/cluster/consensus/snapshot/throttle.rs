@@ -9,10 +9,11 @@ use parking_lot::Mutex;
 use raft_store::CHUNK_BYTES;
 use tokio::time::{Instant, sleep_until};
 
+use super::progress::Transfers;
 use crate::runtime::throttle::Throttle;
 
-/// Maximum rate of all transfers of a sender together, bytes per second.
-pub(crate) const MAX_BYTES_PER_SECOND: u64 = 32 << 20;
+/// The rate until the node knows its cluster's settings, bytes per second.
+const FIRST_BYTES_PER_SECOND: u64 = 32 << 20;
 
 /// Maximum pause of a sender after one chunk. The pause is as long as the chunk took: if this machine or the
 /// receiver's is busy, chunks take longer, and less is sent.
@@ -27,16 +28,27 @@ pub(crate) struct SnapshotThrottle {
     state: Mutex<ThrottleState>,
     /// Limits the log lines about failed transfers.
     pub(crate) failures: Throttle,
+    pub(crate) transfers: Transfers,
 }
 
 #[derive(Default)]
 struct ThrottleState {
+    bytes_per_second: Option<u64>,
     next: Option<Instant>,
     /// Time that the last chunk took, at most [`MAX_CHUNK_PAUSE`].
     took: Duration,
 }
 
 impl SnapshotThrottle {
+    /// Returns the rate of all transfers together, bytes per second.
+    pub(crate) fn rate(&self) -> u64 {
+        self.state.lock().rate()
+    }
+
+    pub(crate) fn set_rate(&self, bytes_per_second: u64) {
+        self.state.lock().bytes_per_second = Some(bytes_per_second);
+    }
+
     /// Waits until a chunk may be read and sent.
     pub(crate) async fn wait(&self) {
         let _queue = self.queue.lock().await;
@@ -51,16 +63,17 @@ impl SnapshotThrottle {
         let early = state.next.filter(|next| *next > now);
         if early.is_none() {
             // A chunk that is never answered delays the others no longer than this.
-            state.next = Some(now + send_time(CHUNK_BYTES).max(state.took));
+            state.next = Some(now + state.send_time(CHUNK_BYTES).max(state.took));
         }
         early
     }
 
-    /// Gives back the time that a chunk of this size has not needed. Call it before [`Self::sent`].
-    pub(crate) fn refund(&self, bytes: usize) {
+    /// Corrects the time that [`Self::wait`] has reserved for a usual chunk. Call it before [`Self::sent`].
+    pub(crate) fn charge(&self, bytes: usize) {
         let mut state = self.state.lock();
-        state.next =
-            state.next.and_then(|next| next.checked_sub(send_time(CHUNK_BYTES.saturating_sub(bytes))));
+        state.next = state
+            .next
+            .and_then(|next| (next + state.send_time(bytes)).checked_sub(state.send_time(CHUNK_BYTES)));
     }
 
     /// Records that a chunk was read, sent and answered within this time.
@@ -71,9 +84,14 @@ impl SnapshotThrottle {
     }
 }
 
-/// Returns the time that sending `bytes` takes at the maximum rate.
-fn send_time(bytes: usize) -> Duration {
-    Duration::from_micros(bytes as u64 * 1_000_000 / MAX_BYTES_PER_SECOND)
+impl ThrottleState {
+    fn rate(&self) -> u64 {
+        self.bytes_per_second.unwrap_or(FIRST_BYTES_PER_SECOND)
+    }
+
+    fn send_time(&self, bytes: usize) -> Duration {
+        Duration::from_micros(bytes as u64 * 1_000_000 / self.rate())
+    }
 }
 
 #[cfg(test)]
@@ -117,6 +135,19 @@ mod tests {
             // Nor are the transfers much slower; a paused clock advances by whole milliseconds.
             assert!(gaps.iter().all(|gap| *gap <= CHUNK * 2), "{transfers}: {gaps:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn chunks_of_any_size_follow_a_rate_that_changes() {
+        let throttle = SnapshotThrottle::default();
+        let (start, mut began_ms) = (Instant::now(), Vec::new());
+        for (mib_per_second, mib) in [(4, 2), (4, 1), (100, 10), (100, 1)] {
+            throttle.set_rate(mib_per_second << 20);
+            throttle.wait().await;
+            began_ms.push(start.elapsed().as_millis());
+            throttle.charge(mib << 20);
+        }
+        assert_eq!(began_ms, [0, 500, 750, 850]);
     }
 
     #[tokio::test(start_paused = true)]

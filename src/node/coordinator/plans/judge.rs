@@ -25,7 +25,6 @@ use tokio::{
 
 use crate::{
     cluster::{
-        consensus::snapshot::throttle::MAX_BYTES_PER_SECOND,
         peer::Peer,
         replica::{CoordinatorReplica, gate},
         rpc::{self, merge::WeighSource},
@@ -68,9 +67,10 @@ pub(super) async fn judge(
             (!scenario.orders.is_empty()).then(|| state.command_of_plan(&scenario.orders)).transpose()?;
         command.iter().try_for_each(|command| admit(&state, command))?;
         let (scenario, now) = (scenario.clone(), coordinator.node.host.clock().now());
+        let bytes_per_second = coordinator.node.host.throttle.rate();
         let task = spawn_blocking(move || {
             let _held = permit;
-            forecast(state, observed, &scenario, now, MAX_BYTES_PER_SECOND)
+            forecast(state, observed, &scenario, now, bytes_per_second)
         });
         let Ok(Ok(result)) = timeout_at(latest, task).await else {
             return Err(Error::Unavailable(
