@@ -74,7 +74,9 @@ fn seeds() -> Vec<Vec<u8>> {
         cell::Header { version: 1, written_at: head.at, expires_at: Some(head.at), content_type: None };
     let (key, mut chunk) = (keys::cell("t", position(head.partitioner, "r"), "r", "c"), Vec::new());
     import::put_pair(&mut chunk, &key, &cell::encode(&header, b"v"));
-    let offsets = [HEADER_BYTES, HEADER_BYTES + 1, HEADER_BYTES + 1];
+    let frame = Codec::new(1, None, false).seal(Kind::Chunk, HEADER_BYTES, &chunk).expect("a cell is small");
+    let end = HEADER_BYTES + 4 + frame.len() as u64;
+    let offsets = [HEADER_BYTES, end, end];
     let sections = vec![Section { key_range: KeyRange::FULL, version: 1, cells: 1, answers: 0, offsets }];
     let manifest = Manifest { head, base: None, sections };
     vec![seal(&manifest, &chunk), [encode(&manifest), chunk].concat()]

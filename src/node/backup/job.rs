@@ -58,9 +58,6 @@ const BACKUP_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// longer before it starts another job, so a node that is cut off has stopped by then.
 pub(in crate::node) const SCHEDULED_JOB_LEASE: Duration = Duration::from_secs(8);
 
-/// Reading a backup back may take this many times as long as writing it, beyond [`SINK_TIMEOUT`].
-const READ_BACK_TIME_FACTOR: u32 = 50;
-
 /// Number of tries of a report that the job cannot go on without.
 const MAX_REPORT_TRIES: usize = 20;
 
@@ -225,12 +222,19 @@ async fn open(job: &Job) -> Result<(Sink, Option<Key>, Option<Backup>), backup::
     Ok((Sink::create(&job.to.parse()?).await?, key, base))
 }
 
-/// Runs a job until it ends, and returns it; `None` if it was taken from this node. A scheduled job has
-/// the ledger that its backup hands on.
-pub(in crate::node) async fn run(router: Router, mut job: Job, ledger: Option<Ledger>) -> Option<Job> {
+/// What a scheduled job has beyond a manual one.
+pub(in crate::node) struct Scheduled {
+    /// The ledger that its backup hands on.
+    pub(in crate::node) ledger: Ledger,
+    /// Whether it also verifies its bases, because an older chain is about to be pruned.
+    pub(in crate::node) verifies_bases: bool,
+}
+
+/// Runs a job until it ends, and returns it; `None` if it was taken from this node.
+pub(in crate::node) async fn run(router: Router, mut job: Job, scheduled: Option<Scheduled>) -> Option<Job> {
     while job.state == JobState::Running {
         tracing::info!(job.id, job.to, job.attempt, "backup begins");
-        let attempt = Attempt { router: &router, job: Mutex::new(job), ledger: ledger.as_ref() };
+        let attempt = Attempt { router: &router, job: Mutex::new(job), scheduled: scheduled.as_ref() };
         let result = Box::pin(attempt.run()).await;
         job = attempt.job.into_inner();
         if matches!(result, Ok(()) | Err(Stop::Failed(_))) || is_cancelled(&router, &job.id).await {
@@ -285,24 +289,31 @@ pub(super) async fn write_page(writer: &mut Writer, page: Page) -> Result<(), ba
     writer.write(page.pairs).await
 }
 
-/// Reads a complete backup and its bases as a restore would.
-pub(in crate::node) async fn verify(job: &Job, key: Option<&Key>) -> Result<Backup, backup::Error> {
-    let (location, pace) = (job.to.parse()?, job.bytes_per_second.map_or_else(Pace::by_cpus, Pace::by_rate));
-    let mut backup = Backup::open(&location, key).await?;
-    backup.verify_at(pace, |_, _| ()).await.map(|()| backup)
+/// Reads a complete backup as a restore would. Its bases are left out if that is allowed and saves work.
+pub(in crate::node) async fn verify(
+    job: &Job,
+    key: Option<&Key>,
+    with_bases: bool,
+) -> Result<Backup, backup::Error> {
+    let pace = job.bytes_per_second.map_or_else(Pace::by_cpus, Pace::by_rate);
+    let mut backup = in_time(job, Backup::open(&job.to.parse()?, key)).await?.with_timeout(step_timeout(job));
+    match with_bases || backup.is_small() {
+        true => backup.verify_at(pace, |_, _| ()).await?,
+        false => backup.verify_newest(pace).await?,
+    }
+    Ok(backup)
 }
 
-fn hangs() -> backup::Error {
-    backup::Error::Storage("the place of the backup does not respond; check it".into())
+fn step_timeout(job: &Job) -> Duration {
+    let has_s3 = job.base.iter().chain([&job.to]).any(|place| place.starts_with("s3:"));
+    if has_s3 { S3_STEP_TIMEOUT } else { SINK_TIMEOUT }
 }
 
 async fn in_time<T>(
     job: &Job,
     step: impl Future<Output = Result<T, backup::Error>>,
 ) -> Result<T, backup::Error> {
-    timeout(if job.to.starts_with("s3:") { S3_STEP_TIMEOUT } else { SINK_TIMEOUT }, step)
-        .await
-        .map_err(|_| hangs())?
+    backup::within(Some(step_timeout(job)), Box::pin(step)).await
 }
 
 /// One attempt at a job.
@@ -310,7 +321,7 @@ struct Attempt<'r> {
     router: &'r Router,
     /// The job as it will be reported next.
     job: Mutex<Job>,
-    ledger: Option<&'r Ledger>,
+    scheduled: Option<&'r Scheduled>,
 }
 
 impl Attempt<'_> {
@@ -354,7 +365,7 @@ impl Attempt<'_> {
     }
 
     async fn write(&self, unfinished: &mut Option<Writer>) -> Result<(), Stop> {
-        let (job, started) = (self.job(), Instant::now());
+        let job = self.job();
         if let Some(path) = claim(&job).filter(|_| job.attempt > 1)
             && !matches!(timeout(SINK_TIMEOUT, fs::try_exists(path)).await, Ok(Ok(true)))
         {
@@ -385,13 +396,14 @@ impl Attempt<'_> {
             head.auth = newer.auth;
         }
         let new = Writer::under(cut.map.partitioner(), sink, head, key.as_ref(), base)?;
-        let writer = unfinished.insert(new.with_settings(cut.map.all_settings()));
+        let writer =
+            unfinished.insert(new.with_settings(cut.map.all_settings()).with_timeout(step_timeout(&job)));
         // An operator waits for a full backup, but the others are routine work.
         let is_routine = job.is_scheduled() || job.base.is_some();
         let (mut began, mut pace) = (Instant::now(), Pace::by_cpus());
         while let Some(page) = cut.next_page().await.map_err(Stop::CutLost)? {
             let (cells, bytes, is_last) = (page.pairs.len() as u64, page.bytes, page.is_last);
-            in_time(&job, write_page(writer, page)).await?;
+            write_page(writer, page).await?;
             if let Some(rate) = job.bytes_per_second {
                 sleep_until(began + Duration::from_micros(bytes * 1_000_000 / rate)).await;
                 began = Instant::now();
@@ -409,21 +421,17 @@ impl Attempt<'_> {
         drop(cut);
         // Either a cancel precedes this report and refuses it, or this report refuses every cancel.
         self.report().await?;
-        let bytes = in_time(&job, writer.finish()).await?;
+        let bytes = writer.finish().await?;
         self.job.lock().progress.bytes = bytes;
         // This frees the buffers of the base.
         *unfinished = None;
-        if let Some((ledger, name)) = self.ledger.zip(Name::parse(&job.to)) {
+        if let Some((scheduled, name)) = self.scheduled.zip(Name::parse(&job.to)) {
             let read_back = async {
-                let backup = verify(&job, key.as_ref()).await?;
-                mark_verified(
-                    &job.to.parse()?,
-                    &Label::new(name, &backup, key.as_ref(), &map, ledger.clone()),
-                )
-                .await
+                let backup = verify(&job, key.as_ref(), scheduled.verifies_bases).await?;
+                let label = Label::new(name, &backup, key.as_ref(), &map, scheduled.ledger.clone());
+                in_time(&job, mark_verified(&job.to.parse()?, &label)).await
             };
-            let limit = SINK_TIMEOUT + started.elapsed() * READ_BACK_TIME_FACTOR;
-            let read = timeout(limit, Box::pin(read_back)).await.unwrap_or_else(|_| Err(hangs()));
+            let read = Box::pin(read_back).await;
             read.map_err(|error| Stop::Failed(format!("it cannot be read back: {error}")))?;
         }
         Ok(())

@@ -1,5 +1,7 @@
 //! Why a backup cannot be written or read.
 
+use std::time::Duration;
+
 use crate::runtime::tasks::spawn_blocking;
 
 /// What has gone wrong with a file, or in S3.
@@ -52,4 +54,14 @@ pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     spawn_blocking(work).await.map_err(|error| Error::Storage(error.to_string()))?
+}
+
+/// Runs one access to a place, and fails if it takes longer than `limit`.
+pub(crate) async fn within<T>(
+    limit: Option<Duration>,
+    access: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let Some(limit) = limit else { return access.await };
+    let hangs = |_| Error::Storage("the place of the backup does not respond; check it".into());
+    tokio::time::timeout(limit, access).await.map_err(hangs)?
 }

@@ -100,6 +100,7 @@ impl Key {
 pub(super) enum Kind {
     Chunk = 0,
     Manifest = 1,
+    Index = 2,
 }
 
 /// Makes and reads the frames of one backup.

@@ -7,15 +7,18 @@
 
 mod error;
 mod frame;
+mod frame_index;
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "../../../fuzz/backup.rs"]
 pub(crate) mod fuzz;
+mod layer;
 mod location;
 mod manifest;
 mod pace;
 mod reader;
 mod s3;
 pub(crate) mod scheduled;
+mod source;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -31,6 +34,7 @@ pub use self::{
     writer::Writer,
 };
 pub(crate) use self::{
+    error::within,
     pace::{Pace, Work},
     scheduled::{Destination, absolute, unapplied_schedule},
 };

@@ -1,141 +1,31 @@
 //! Reads a backup, merged with the backups that it builds on. It holds one part and one chunk of each.
 
-use std::{mem, ops::Range, sync::Arc};
+use std::{mem, sync::Arc, time::Duration};
 
-use bytes::{Buf as _, Bytes};
-use quoring_api::{ids::KeyRange, partitioner::AnyPartitioner};
+use bytes::Bytes;
+use quoring_api::{
+    ids::{GroupId, KeyRange},
+    partitioner::AnyPartitioner,
+};
 use quoring_core::{
     config::SettingsDocument,
-    shard::{import, keys},
+    shard::{RawKeyRange, import, keys},
 };
-use ring::digest::{Context, SHA256, digest};
 
 use super::{
-    error::{Error, blocking, damaged},
-    frame::{Codec, END_MARK, FOOTER_BYTES, HEADER_BYTES, Key, Kind, MAX_BACKUP_FRAME_BYTES},
+    error::{Error, damaged},
+    frame::Key,
+    layer::Layer,
     location::Location,
     manifest::{Manifest, Section},
     pace::{Pace, Work},
-    storage::Source,
 };
+
+/// A chain up to this size costs less than one frame of a large one, bytes.
+const SMALL_CHAIN_BYTES: u64 = 1 << 20;
 
 /// The most backups in a chain: a full one and its increments.
 pub(super) const MAX_CHAIN_BACKUPS: usize = 32;
-
-/// One backup of a chain, and a cursor in it.
-#[derive(Clone)]
-struct Layer {
-    source: Source,
-    codec: Arc<Codec>,
-    manifest: Arc<Manifest>,
-    settings: SettingsDocument,
-    fingerprint: u128,
-    /// The offsets of the frames that the cursor has not read yet.
-    frames: Range<u64>,
-    /// The rest of the current frame.
-    chunk: Bytes,
-    /// The pair at the cursor.
-    current: Option<(Bytes, Bytes)>,
-}
-
-/// Returns the content of a frame, and the offset of the next one.
-async fn frame(source: &mut Source, codec: Arc<Codec>, kind: Kind, at: u64) -> Result<(Bytes, u64), Error> {
-    let length = u64::from(source.read(at, 4).await?.as_slice().get_u32());
-    if length > MAX_BACKUP_FRAME_BYTES as u64 {
-        return Err(damaged(format!("the chunk at byte {at} is too long")));
-    }
-    let frame = source.read(at + 4, length).await?;
-    Ok((blocking(move || codec.open(kind, at, frame)).await?, at + 4 + length))
-}
-
-impl Layer {
-    async fn open(location: &Location, key: Option<&Key>) -> Result<Self, Error> {
-        let mut source = Source::open(location).await?;
-        let header = source.read(0, HEADER_BYTES.min(source.length)).await?;
-        let codec = Arc::new(Codec::from_header(&header, key)?);
-        let footer_at = source.length.checked_sub(FOOTER_BYTES).ok_or(Error::Incomplete)?;
-        let footer = source.read(footer_at, FOOTER_BYTES).await?;
-        let manifest_at = footer.strip_suffix(END_MARK).ok_or(Error::Incomplete)?.get_u64();
-        let (manifest, end) = frame(&mut source, codec.clone(), Kind::Manifest, manifest_at).await?;
-        let hash = digest(&SHA256, &[&header[..], &manifest[..]].concat());
-        let fingerprint = hash.as_ref().get_u128();
-        let (manifest, settings) = postcard::take_from_bytes::<Manifest>(&manifest).map_err(damaged)?;
-        let settings =
-            serde_json::from_slice(if settings.is_empty() { b"{}" } else { settings }).map_err(damaged)?;
-        if end != footer_at || !manifest.covers_ring() {
-            return Err(damaged("its manifest does not describe it"));
-        }
-        Ok(Self {
-            source,
-            codec,
-            manifest: Arc::new(manifest),
-            settings,
-            fingerprint,
-            frames: 0..0,
-            chunk: Bytes::new(),
-            current: None,
-        })
-    }
-
-    /// Opens the base: beside this backup, as in a chain that was copied, or else where it was written.
-    async fn open_base(&self, place: &str, fingerprint: u128, key: Option<&Key>) -> Result<Self, Error> {
-        if let Some(beside) = self.source.location.sibling(place)
-            && let Ok(base) = Self::open(&beside, key).await
-            && base.fingerprint == fingerprint
-        {
-            return Ok(base);
-        }
-        let base = Self::open(&place.parse()?, key).await?;
-        if base.fingerprint != fingerprint {
-            return Err(Error::Invalid("another backup lies there now: put the original back".into()));
-        }
-        Ok(base)
-    }
-
-    fn section_of(&self, key_range: KeyRange) -> Result<&Section, Error> {
-        let merged = || Error::Invalid("shards were merged since the base: make a full backup".into());
-        self.manifest.section_of(key_range).ok_or_else(merged)
-    }
-
-    async fn seek(&mut self, frames: Range<u64>) -> Result<(), Error> {
-        (self.frames, self.chunk, self.current) = (frames, Bytes::new(), None);
-        self.advance().await
-    }
-
-    async fn advance(&mut self) -> Result<(), Error> {
-        let before = self.current.take();
-        if self.chunk.is_empty() {
-            if self.frames.is_empty() {
-                return Ok(());
-            }
-            let next = frame(&mut self.source, self.codec.clone(), Kind::Chunk, self.frames.start);
-            (self.chunk, self.frames.start) = Box::pin(next).await?;
-        }
-        let pair = import::take_pair(&mut self.chunk);
-        let pair = pair.filter(|(key, _)| before.is_none_or(|(before, _)| before < *key));
-        self.current = Some(pair.ok_or_else(|| damaged("a chunk is malformed"))?);
-        Ok(())
-    }
-
-    async fn verify_checksum(&mut self, pace: &mut Pace) -> Result<(), Error> {
-        const STEP_BYTES: u64 = 1 << 20;
-        let (mut whole, end) = (Context::new(&SHA256), self.source.length - FOOTER_BYTES + 8);
-        for offset in (0..end).step_by(STEP_BYTES as usize) {
-            let bytes = STEP_BYTES.min(end - offset);
-            whole.update(&self.source.read(offset, bytes).await?);
-            pace.after(Work { cells: 0, bytes }).await;
-        }
-        if self.source.read(end, 32).await? != whole.finish().as_ref() {
-            return Err(damaged("it fails its SHA-256 checksum"));
-        }
-        Ok(())
-    }
-
-    /// Names this backup in an error, if it is a base.
-    fn blame(&self, depth: usize, error: Error) -> Error {
-        if depth == 0 { error } else { Error::Base(self.source.location.to_string(), error.into()) }
-    }
-}
 
 /// A complete backup, and a cursor in it.
 pub struct Backup {
@@ -143,6 +33,10 @@ pub struct Backup {
     layers: Vec<Layer>,
     /// The arc whose cells the cursor gives; `None` if all that it passes belong to it.
     filter: Option<KeyRange>,
+    /// The cursor passes over the keys before this one. Some layers may have left them out.
+    from: Vec<u8>,
+    /// The key before which the cursor ends.
+    to: Option<Vec<u8>>,
     /// What the cursor has passed since the last [`Backup::take_work`], in all layers.
     work: Work,
 }
@@ -161,7 +55,7 @@ impl Backup {
             let base = base.map_err(|error| Error::Base(place.clone(), error.into()))?;
             layers.push(base);
         }
-        Ok(Self { layers, filter: None, work: Work::default() })
+        Ok(Self { layers, filter: None, from: Vec::new(), to: None, work: Work::default() })
     }
 
     /// Returns the table of contents of a backup, whether or not its bases exist.
@@ -171,7 +65,30 @@ impl Backup {
 
     /// Returns a second cursor at the same place. The two share what has been read so far.
     pub(crate) fn fork(&self) -> Self {
-        Self { layers: self.layers.clone(), filter: self.filter, work: Work::default() }
+        Self {
+            layers: self.layers.clone(),
+            filter: self.filter,
+            from: self.from.clone(),
+            to: self.to.clone(),
+            work: Work::default(),
+        }
+    }
+
+    /// Limits the time of each later access to the backup's places, however long the whole reading takes.
+    pub(crate) fn with_timeout(mut self, limit: Duration) -> Self {
+        self.layers.iter_mut().for_each(|layer| layer.source.timeout = Some(limit));
+        self
+    }
+
+    /// Returns whether the chain is so small that reading only a part of it would save nothing.
+    pub(crate) fn is_small(&self) -> bool {
+        self.layers.iter().map(|layer| layer.source.length).sum::<u64>() <= SMALL_CHAIN_BYTES
+    }
+
+    /// Returns whether a seek in an arc is cheap. It is not in a backup of 0.3.0.
+    pub(crate) fn is_indexed(&self, key_range: KeyRange) -> bool {
+        let full = &self.layers[self.layers.len() - 1];
+        full.section_of(key_range).is_ok_and(|section| !full.place_of_index(section).is_empty())
     }
 
     /// Returns the table of contents.
@@ -215,19 +132,35 @@ impl Backup {
 
     /// Puts the cursor before the cells of an arc, which must be within one section.
     pub async fn seek_cells(&mut self, key_range: KeyRange) -> Result<(), Error> {
-        self.filter = None;
+        self.seek_keys(key_range, None).await
+    }
+
+    /// Works as [`Self::seek_cells`]. With a range of keys, the cursor reads only frames that can hold them.
+    pub(crate) async fn seek_keys(
+        &mut self,
+        key_range: KeyRange,
+        keys: Option<RawKeyRange>,
+    ) -> Result<(), Error> {
+        let (from, to) = keys.unzip();
+        (self.filter, self.from, self.to) = (None, from.unwrap_or_default(), to);
         for (depth, layer) in self.layers.iter_mut().enumerate() {
             let section = *layer.section_of(key_range)?;
             self.filter = self.filter.or((section.key_range != key_range).then_some(key_range));
-            let [cells, answers, _] = section.offsets;
-            layer.seek(cells..answers).await.map_err(|error| layer.blame(depth, error))?;
+            let seek = async {
+                let mut frames = section.offsets[0]..section.offsets[1];
+                if self.to.is_some() {
+                    frames = layer.index_of(&section).await?.narrow(frames, &self.from, self.to.as_deref());
+                }
+                layer.seek(frames).await
+            };
+            Box::pin(seek).await.map_err(|error| layer.blame(depth, error))?;
         }
         Ok(())
     }
 
     /// Puts the cursor before the idempotency records of a section. An increment has all of them itself.
     pub async fn seek_answers(&mut self, section: &Section) -> Result<(), Error> {
-        self.filter = None;
+        (self.filter, self.from, self.to) = (None, Vec::new(), None);
         self.layers.iter_mut().for_each(|layer| layer.current = None);
         self.layers[0].seek(section.offsets[1]..section.offsets[2]).await
     }
@@ -244,6 +177,7 @@ impl Backup {
             let least =
                 self.layers.iter().filter_map(|layer| layer.current.as_ref()).min_by_key(|pair| &pair.0);
             let least = least.filter(|(key, _)| last.is_none_or(|last| key[..] <= *last));
+            let least = least.filter(|(key, _)| self.to.as_ref().is_none_or(|to| key[..] < to[..]));
             let Some((key, value)) = least.cloned() else { return Ok(None) };
             for (depth, layer) in self.layers.iter_mut().enumerate() {
                 if let Some((_, passed)) = layer.current.as_ref().filter(|(current, _)| *current == key) {
@@ -252,14 +186,26 @@ impl Backup {
                     layer.advance().await.map_err(|error| layer.blame(depth, error))?;
                 }
             }
-            let is_within = match self.filter {
-                Some(key_range) => key_range.contains(keys::read_cell(&key).map_err(damaged)?.position),
-                None => true,
-            };
-            if is_within && !value.is_empty() {
+            if key < self.from {
+                continue;
+            }
+            if let Some(arc) = self.filter
+                && !arc.contains(keys::read_cell(&key).map_err(damaged)?.position)
+            {
+                Box::pin(self.skip_sibling(arc, &key)).await?;
+            } else if !value.is_empty() {
                 return Ok(Some((key, value)));
             }
         }
+    }
+
+    /// Leaves out the cells from `key` on that a later split has given to another shard.
+    async fn skip_sibling(&mut self, arc: KeyRange, key: &[u8]) -> Result<(), Error> {
+        self.from = keys::ownership(key, GroupId(0), arc).1.unwrap_or_default();
+        for (depth, layer) in self.layers.iter_mut().enumerate() {
+            layer.skip_to(arc, &self.from).await.map_err(|error| layer.blame(depth, error))?;
+        }
+        Ok(())
     }
 
     pub(super) fn take_work(&mut self) -> Work {
@@ -272,13 +218,21 @@ impl Backup {
         self.verify_at(Pace::default(), |key, _| visit(key)).await
     }
 
+    /// Checks every byte of this backup, but none of its bases.
+    pub(crate) async fn verify_newest(&self, pace: Pace) -> Result<(), Error> {
+        let mut alone = self.fork();
+        alone.layers.truncate(1);
+        alone.verify_at(pace, |_, _| ()).await
+    }
+
     /// Works as [`Self::verify`], at a pace. `visit` also gets the encoded cell.
     pub(crate) async fn verify_at(
         &mut self,
         mut pace: Pace,
         mut visit: impl FnMut(&[u8], &[u8]),
     ) -> Result<(), Error> {
-        let partitioner = self.partitioner();
+        let (partitioner, has_all_cells) = (self.partitioner(), self.full().base.is_none());
+        self.layers.iter_mut().for_each(|layer| layer.source.begin_checksum());
         for section in self.manifest().sections.clone() {
             let (mut cells, mut answers) = (0, 0);
             self.seek_cells(section.key_range).await?;
@@ -297,12 +251,18 @@ impl Backup {
                 pace.after(self.take_work()).await;
                 answers += 1;
             }
-            if (cells, answers) != (section.cells, section.answers) {
+            if (has_all_cells && cells != section.cells) || answers != section.answers {
                 return Err(damaged("a shard does not have what the manifest counts"));
             }
         }
         for (depth, layer) in self.layers.iter_mut().enumerate() {
-            layer.verify_checksum(&mut pace).await.map_err(|error| layer.blame(depth, error))?;
+            let check = async {
+                for section in &layer.manifest.clone().sections {
+                    layer.index_of(section).await?;
+                }
+                layer.source.end_checksum().await
+            };
+            Box::pin(check).await.map_err(|error| layer.blame(depth, error))?;
         }
         Ok(())
     }

@@ -18,14 +18,14 @@ use raft_store::random;
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 
 use super::{
-    error::{Error, Failure, damaged},
+    error::{Error, Failure},
     location::Location,
     s3::Bucket,
 };
 use crate::runtime::tasks::spawn_blocking;
 
 /// The size of each part but the last, bytes.
-const PART_BYTES: u64 = 4 << 20;
+pub(super) const PART_BYTES: u64 = 4 << 20;
 /// The most parts that are written at once.
 const MAX_PARTS_IN_FLIGHT: usize = 4;
 pub(super) const COMPLETE: &str = "complete";
@@ -38,12 +38,12 @@ const CLAIM_TTL_SECONDS: i64 = 3_600;
 /// How long a backup that has ended waits for the removal of its claim.
 const CLAIM_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn part_name(attempt: &str, number: u64) -> String {
+pub(super) fn part_name(attempt: &str, number: u64) -> String {
     format!("{attempt}-{number:08}.part")
 }
 
 /// Returns the attempt and the length that the file `complete` names.
-fn parse_complete(complete: &[u8]) -> Option<(&str, u64)> {
+pub(super) fn parse_complete(complete: &[u8]) -> Option<(&str, u64)> {
     let (attempt, length) = str::from_utf8(complete).ok()?.strip_suffix('\n')?.split_once(' ')?;
     Some((attempt, length.parse().ok()?))
 }
@@ -133,6 +133,14 @@ impl Folder {
             // One byte more shows a part that is too long.
             Self::Directory(path) => read_file(path.join(name), 0, PART_BYTES + 1).await,
             Self::S3(bucket) => bucket.get(name).await,
+        }
+    }
+
+    /// Returns some bytes of a file, or fewer at its end.
+    pub(super) async fn get_range(&self, name: &str, offset: u64, length: u64) -> Result<Bytes, Failure> {
+        match self {
+            Self::Directory(path) => read_file(path.join(name), offset, length).await,
+            Self::S3(bucket) => bucket.get_range(name, Some(offset..offset + length)).await,
         }
     }
 
@@ -256,9 +264,10 @@ fn create_file(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     synced.and_then(|()| File::open(directory)?.sync_all()).inspect_err(|_| drop(fs::remove_file(path)))
 }
 
-async fn read_file(path: PathBuf, offset: u64, most: u64) -> Result<Bytes, Failure> {
+pub(super) async fn read_file(path: PathBuf, offset: u64, most: u64) -> Result<Bytes, Failure> {
     let read = move || {
-        let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+        let mut file = File::open(path)?;
+        let mut bytes = Vec::with_capacity(most.min(file.metadata()?.len()) as usize);
         file.seek(io::SeekFrom::Start(offset))?;
         file.take(most).read_to_end(&mut bytes)?;
         Ok(bytes.into())
@@ -384,73 +393,4 @@ async fn join(writes: &mut JoinSet<Result<(), Failure>>, left: usize) -> Result<
         writes.join_next().await.transpose()?.transpose()?;
     }
     Ok(())
-}
-
-/// The bytes of a stored backup.
-#[derive(Clone)]
-pub(super) struct Source {
-    pub(super) location: Location,
-    pub(super) length: u64,
-    layout: Layout,
-    /// The part that was read last, and its number.
-    cached: Option<(u64, Bytes)>,
-}
-
-#[derive(Clone)]
-enum Layout {
-    File(PathBuf),
-    Parts(Folder, String),
-}
-
-impl Source {
-    pub(super) async fn open(location: &Location) -> Result<Self, Error> {
-        let source = |layout, length| Self { location: location.clone(), length, layout, cached: None };
-        if let Location::Path(path) = location
-            && let Some(file) = tokio::fs::metadata(path).await.ok().filter(fs::Metadata::is_file)
-        {
-            return Ok(source(Layout::File(path.clone()), file.len()));
-        }
-        let (folder, names) = Folder::open(location).await.map_err(failed("read", location))?;
-        if !names.iter().any(|name| name == COMPLETE) {
-            let is_begun = names.iter().any(|name| name.ends_with(".part"));
-            return Err(if is_begun { Error::Incomplete } else { Error::Foreign });
-        }
-        let complete = folder.get(COMPLETE).await.map_err(failed("read", location))?;
-        let (attempt, length) =
-            parse_complete(&complete).ok_or_else(|| damaged("the file `complete` is malformed"))?;
-        if (names.iter().filter(|name| name.starts_with(attempt)).count() as u64)
-            < length.div_ceil(PART_BYTES)
-        {
-            return Err(Error::Incomplete);
-        }
-        Ok(source(Layout::Parts(folder, attempt.into()), length))
-    }
-
-    pub(super) async fn read(&mut self, mut offset: u64, length: u64) -> Result<Vec<u8>, Error> {
-        let end = offset.checked_add(length).filter(|end| *end <= self.length);
-        let end = end.ok_or_else(|| damaged(format!("the chunk at byte {offset} goes beyond the end")))?;
-        let mut bytes = Vec::with_capacity(length as usize);
-        while offset < end {
-            let rest = self.part(offset / PART_BYTES).await?.slice((offset % PART_BYTES) as usize..);
-            bytes.extend_from_slice(&rest[..rest.len().min((end - offset) as usize)]);
-            offset += rest.len() as u64;
-        }
-        Ok(bytes)
-    }
-
-    async fn part(&mut self, number: u64) -> Result<Bytes, Error> {
-        if let Some((_, part)) = self.cached.as_ref().filter(|(cached, _)| *cached == number) {
-            return Ok(part.clone());
-        }
-        let part = match &self.layout {
-            Layout::File(path) => read_file(path.clone(), number * PART_BYTES, PART_BYTES).await,
-            Layout::Parts(folder, attempt) => folder.get(&part_name(attempt, number)).await,
-        };
-        let part = part.map_err(failed("read", &self.location))?;
-        if part.len() as u64 != PART_BYTES.min(self.length - number * PART_BYTES) {
-            return Err(damaged(format!("part {number} is truncated or too long")));
-        }
-        self.cached = Some((number, part.clone()));
-        Ok(part)
-    }
 }

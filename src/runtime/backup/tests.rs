@@ -317,3 +317,34 @@ fn a_place_has_one_spelling() {
         assert!(parse(text).is_err(), "{text}");
     }
 }
+
+#[tokio::test]
+async fn a_seek_reads_only_the_frames_of_its_keys_in_every_backup_of_a_chain() {
+    let (dir, mut data, mut base) = (tempfile::tempdir().unwrap(), Data::default(), None);
+    let rows = Vec::from_iter(0..40);
+    for (day, (changed, deleted)) in
+        [(&rows[..], &rows[..1]), (&rows[20..], &rows[5..9])].into_iter().enumerate()
+    {
+        for table in ["a", "b"] {
+            changed.iter().for_each(|row| drop(data.write(table, &[*row], put(150_000, None), None)));
+            data.write(table, deleted, Action::DeleteRow, None);
+        }
+        base = Some(data.back_up(&dir.path().join(day.to_string()), 1 << day, base).await);
+    }
+    let (mut backup, mut new) = (base.unwrap(), Data::default());
+    new.restore(&mut backup).await;
+    assert!(new.cells(0) == data.cells(0));
+    for row in rows.iter().map(u8::to_string) {
+        let position = backup.partitioner().position(&row);
+        let arc =
+            backup.manifest().sections.iter().find(|it| it.key_range.contains(position)).unwrap().key_range;
+        backup.take_work();
+        backup.seek_keys(arc, Some(keys::row("b", position, &row))).await.unwrap();
+        let found = import::pairs(rest(&mut backup).await).unwrap();
+        assert!(
+            found.iter().map(|(_, cell)| cell).eq(data.keys.get(&keys::cell("b", position, &row, "c"))),
+            "{row}"
+        );
+        assert!(backup.take_work().bytes < 3 << 20, "{row}");
+    }
+}

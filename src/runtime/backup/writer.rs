@@ -4,7 +4,7 @@
 //! cell that is gone. A shard keeps no trace of a delete, and a new TTL takes no version, so "newer than
 //! the base" would miss both. The writer therefore walks the base beside the shard.
 
-use std::{mem, sync::Arc};
+use std::{mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quoring_api::{
@@ -20,8 +20,9 @@ use ring::digest::{Context, SHA256};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    error::{Error, blocking},
+    error::{Error, blocking, within},
     frame::{Codec, END_MARK, Key, Kind},
+    frame_index::IndexBuilder,
     manifest::{Head, Manifest, Section},
     pace::Work,
     reader::{Backup, MAX_CHAIN_BACKUPS},
@@ -32,7 +33,8 @@ use crate::runtime::authenticator::random;
 /// The size at which a chunk is closed, bytes before compression.
 const BACKUP_CHUNK_BYTES: usize = 1 << 20;
 
-/// The most shards of an increment that were one in the full backup. Each of them reads all of that one.
+/// The most shards of an increment that were one in the full backup. Without an index of its frames,
+/// each of them reads all of that one.
 const MAX_DESCENDANTS: usize = 16;
 
 /// A backup that is being written. After an error or a cancelled call, only [`Writer::abort`] is of use.
@@ -51,6 +53,9 @@ pub struct Writer {
     /// The JSON of the cluster's settings, if they are known.
     settings: String,
     chunk: Vec<u8>,
+    index: IndexBuilder,
+    /// The time limit for one access to the sink.
+    timeout: Option<Duration>,
 }
 
 impl Writer {
@@ -79,6 +84,8 @@ impl Writer {
             answers: Vec::new(),
             settings: String::new(),
             chunk: Vec::new(),
+            index: IndexBuilder::default(),
+            timeout: None,
         };
         writer.append(&codec.header);
         Ok(writer)
@@ -87,6 +94,11 @@ impl Writer {
     /// Has the backup carry the settings of its cluster.
     pub(crate) fn with_settings(self, settings: &ClusterSettings) -> Self {
         Self { settings: serde_json::json!(settings.for_backup()).to_string(), ..self }
+    }
+
+    /// Limits the time of each access to the sink and to the base.
+    pub(crate) fn with_timeout(self, limit: Duration) -> Self {
+        Self { timeout: Some(limit), base: self.base.map(|base| base.with_timeout(limit)), ..self }
     }
 
     /// Checks that a cluster can make an increment of `base`.
@@ -155,7 +167,7 @@ impl Writer {
                 Some(Kept::Cell) => {
                     section.cells += 1;
                     if self.walk_base(Some(&key)).await?.as_ref() != Some(&value) {
-                        self.push(&key, &value).await?;
+                        self.push_cell(&key, &value).await?;
                     }
                 }
                 Some(Kept::Answer(key, record)) => {
@@ -180,7 +192,7 @@ impl Writer {
         self.append(&manifest_at.to_be_bytes());
         self.sink.append(self.checksum.clone().finish().as_ref());
         self.sink.append(END_MARK);
-        Box::pin(self.sink.finish()).await?;
+        within(self.timeout, Box::pin(self.sink.finish())).await?;
         Ok(self.bytes())
     }
 
@@ -198,7 +210,7 @@ impl Writer {
             if Some(&old) == key {
                 return Ok(Some(value));
             }
-            self.push(&old, &[]).await?;
+            self.push_cell(&old, &[]).await?;
         }
         Ok(None)
     }
@@ -219,7 +231,13 @@ impl Writer {
         self.end_frame(Kind::Chunk).await?;
         section.offsets[2] = self.bytes();
         self.manifest.sections.push(section);
-        Ok(())
+        self.chunk = mem::take(&mut self.index).finish(section.offsets[1]);
+        self.end_frame(Kind::Index).await
+    }
+
+    async fn push_cell(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
+        self.index.note(key, self.chunk.is_empty().then_some(self.sink.length()));
+        self.push(key, value).await
     }
 
     async fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
@@ -235,7 +253,7 @@ impl Writer {
         let frame = blocking(move || codec.seal(kind, offset, &chunk)).await?;
         self.append(&(frame.len() as u32).to_be_bytes());
         self.append(&frame);
-        self.sink.flush().await
+        within(self.timeout, Box::pin(self.sink.flush())).await
     }
 
     fn append(&mut self, bytes: &[u8]) {

@@ -16,7 +16,7 @@ use quoring_core::{
         state::State,
     },
 };
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use super::report::Report;
 use crate::{
@@ -140,16 +140,24 @@ impl<'c> Run<'c> {
         };
         let (id, name) = (job.id.clone(), Name::parse(&job.to));
         let stock = prepared.map_err(|error| job.fail(error)).ok();
+        // Damage to a base then fails this job, so that the next one begins a new chain.
+        let will_prune = |(stock, name): (&Stock, Name)| {
+            stock.prunable_by_next(policy, name.begun).iter().any(|old| old.chain < name.chain)
+        };
+        let verifies_bases = stock.as_ref().zip(name).is_some_and(will_prune);
         let ledger = stock.zip(name).map(|(stock, name)| stock.into_ledger(policy, name));
+        let scheduled = ledger.map(|ledger| job::Scheduled { ledger, verifies_bases });
         let begin = AddedCommand::BeginScheduledBackup { job: job.into(), after, since };
         propose(group, &AnyCommand::Added(begin), soon()).await?.into_result()?;
         let job =
-            Box::pin(job::run(node.router.clone(), backups::recorded(self.coordinator, &id)?, ledger)).await;
+            Box::pin(job::run(node.router.clone(), backups::recorded(self.coordinator, &id)?, scheduled))
+                .await;
         let Some((job, good)) = job.filter(|job| job.state == JobState::Done).zip(name) else {
             return Ok(());
         };
+        let is_whole = job.base.is_none() || verifies_bases;
         self.survey.jobs.insert(0, job);
-        if let Some(pruned) = self.while_in_force(Box::pin(self.prune(good))).await {
+        if let Some(pruned) = self.while_in_force(Box::pin(self.prune(good, is_whole))).await {
             let error = pruned.inspect_err(|error| tracing::warn!(%error, "prune backups")).err();
             *self.coordinator.prune_error.lock() = error.map(|error| error.to_string());
         }
@@ -218,16 +226,7 @@ impl<'c> Run<'c> {
         if names.is_empty() {
             return Ok(());
         }
-        let deadline = Instant::now() + PRUNE_TIMEOUT;
-        let verify = Box::pin(async move {
-            let key = job::read_key(done.key_file.clone()).await?;
-            // A step outlives its deadline, and long reads must not pile up.
-            let verified = timeout_at(deadline, job::verify(&done, key.as_ref())).await;
-            verified.unwrap_or_else(|_| Err(backup::Error::Storage(format!("reading {good} takes too long"))))
-        });
-        self.coordinator.destinations.step(&policy.to, deadline, verify).await.map_err(|error| {
-            backup::Error::Storage(format!("the last good backup, {good}, no longer verifies: {error}"))
-        })?;
+        Box::pin(verify_chain(&done, good)).await?;
         self.remove(destination, stock, names).await
     }
 
@@ -254,10 +253,19 @@ impl<'c> Run<'c> {
         surveyed
     }
 
-    /// Removes what has expired, now that the backup `good` is verified.
-    async fn prune(&self, good: Name) -> Result<(), backup::Error> {
+    /// Removes what has expired, now that the backup `good` is done. `is_whole` says whether its job has read
+    /// the whole chain.
+    async fn prune(&self, good: Name, is_whole: bool) -> Result<(), backup::Error> {
         let (policy, (destination, stock)) = (&self.schedule.policy, self.take_stock(false).await?);
         let (mut names, expired) = (stock.leftovers(policy), stock.prunable(policy, good));
+        let job = &self.survey.jobs[0];
+        if !is_whole && !expired.is_empty() {
+            Box::pin(verify_chain(job, good)).await?;
+        }
+        // The successor takes over the start of `keep`, and may have rotted since it was written.
+        if let Some(name) = stock.successor(&expired).filter(|name| name.chain < good.chain) {
+            Box::pin(verify_chain(&Job { to: name.within(&policy.to), ..job.clone() }, name)).await?;
+        }
         names.retain(|name| !expired.contains(name));
         names.extend(expired);
         if names.is_empty() || !stock.restorable().contains(&good) {
@@ -309,6 +317,16 @@ impl<'c> Run<'c> {
         }
         result
     }
+}
+
+/// Reads a backup with all its bases, before older chains go.
+async fn verify_chain(job: &Job, name: Name) -> Result<(), backup::Error> {
+    let verify = async {
+        let key = backup::within(Some(DESTINATION_TIMEOUT), job::read_key(job.key_file.clone())).await?;
+        job::verify(job, key.as_ref(), true).await
+    };
+    let failed = |error| backup::Error::Storage(format!("the backup {name} no longer verifies: {error}"));
+    verify.await.map(drop).map_err(failed)
 }
 
 /// Records the event of a pruning at its end, even if a change of the schedule has interrupted it.

@@ -101,8 +101,17 @@ impl Bucket {
     }
 
     pub(super) async fn get(&self, name: &str) -> Result<Bytes, Failure> {
+        self.get_range(name, None).await
+    }
+
+    pub(super) async fn get_range(
+        &self,
+        name: &str,
+        range: Option<std::ops::Range<u64>>,
+    ) -> Result<Bytes, Failure> {
+        let range = &range;
         let get = |tries| async move {
-            let mut options = GetOptions::default();
+            let mut options = GetOptions { range: range.clone().map(Into::into), ..GetOptions::default() };
             options.extensions.insert::<Tries>(tries);
             self.plain.get_opts(&self.path(name), options).await?.bytes().await
         };
