@@ -22,7 +22,7 @@ use super::{
         digests, full_disk,
         jobs::{names, preparation},
         merges,
-        replicas::{any_replica, find_split_point, replica, transfer_leadership},
+        replicas::{any_replica, replica, transfer_leadership},
     },
 };
 use crate::{
@@ -34,7 +34,10 @@ use crate::{
         rpc::{
             self, EncodedCall, Rpc as _,
             auth::PrepareAuth,
-            backup::{EndHolds, Mark, ReadPin, ReleasePins, RenewPins, TryDestination, TryWithoutPruning},
+            backup::{
+                ComparePin, EndHolds, Mark, ReadPin, ReadPinPart, ReleasePins, RenewPins, TryDestination,
+                TryWithoutPruning,
+            },
             coordinator::{Admit, GetBootstrapState, RequestPromise},
             load::{ReadCounters, SampleRequests},
             merge::{FillTarget, FreezeSource, FreezeWithFloor, StartTarget, WeighSource},
@@ -199,7 +202,12 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
 
         Mark(request) => backup::replica::mark(node, request, deadline).await,
         EndHolds(request) => backup::replica::end_holds(node, request, deadline).await,
-        ReadPin(request) => backup::replica::read_pin(node, request).await,
+        ReadPin(read) => {
+            let whole = ReadPinPart { read, end: None, chunk_bytes: 0, only_changes: false };
+            backup::replica::read_pin(node, whole).await
+        },
+        ReadPinPart(request) => backup::replica::read_pin(node, request).await,
+        ComparePin(request) => backup::replica::compare_pin(node, request).await,
         TryDestination(trial) => Ok(roles.require_coordinator()?.destinations.try_here(trial, deadline).await),
         TryWithoutPruning(TryWithoutPruning(mut trial)) => {
             trial.policy.never_prunes = true;
@@ -207,10 +215,12 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         },
         RenewPins(RenewPins(pin)) => {
             node.pins().renew(pin);
+            node.comparisons.renew(pin);
             Ok(())
         },
         ReleasePins(ReleasePins(pin)) => {
             node.pins().release(pin);
+            node.comparisons.release(pin);
             Ok(())
         },
 
@@ -234,13 +244,7 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
             any_replica(node, group)?.needs_replica(other, deadline).await
         },
         ResetTime(ResetTime { group }) => replica(node, group)?.reset_time(deadline).await,
-        FindSplitPoint(FindSplitPoint { group, key_range }) => {
-            // The middle drifts, and another position would need another preparation.
-            match preparation::goal(&replica(node, group)?)? {
-                None => find_split_point(node, group, key_range).await,
-                prepared => Ok(prepared),
-            }
-        },
+        FindSplitPoint(FindSplitPoint { group, key_range }) => preparation::middle(node, group, key_range).await,
         ReportFullReplicas(report) => full_disk::compare_sizes(node, report).await,
         MeasureShard(MeasureShard(group)) => full_disk::size_of(node, replica(node, group)?).await,
 

@@ -100,7 +100,7 @@ const LAST_EVENT_TIMEOUT: Duration = Duration::from_millis(100);
 const FIRST_FOREIGN_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The files beside the store that a node replaces or removes. A new directory must have none of them.
-const OWN_FILES: [&str; 10] = [
+const OWN_FILES: [&str; 11] = [
     "address",
     "address.new",
     "seeds",
@@ -111,6 +111,7 @@ const OWN_FILES: [&str; 10] = [
     LOCAL_TOKEN_FILE,
     EVENTS_FILE,
     NEW_EVENTS_FILE,
+    crate::runtime::backup::inventories::INVENTORIES_DIR,
 ];
 
 /// What the command line knows about a node, and the released [`config::Node`] has no field for.
@@ -348,7 +349,15 @@ fn build(
     let (links, gone) = Links::over(transport, own_addr, me, dispatcher.clone(), own_durable_seq);
     host.connect(links.clone(), timer);
     let router = Router::new(host.clone(), links.clone(), dispatcher.clone());
-    let node = Arc::new(Node::new(host, links, router, authenticator, config.advertise.clone(), tasks));
+    let node = Arc::new(Node::new(
+        host,
+        links,
+        router,
+        authenticator,
+        config.advertise.clone(),
+        config.dir.clone(),
+        tasks,
+    ));
     let coordinator = config.coordinator.as_ref();
     let coordinator = coordinator
         .map(|role| {

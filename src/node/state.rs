@@ -15,6 +15,7 @@ use quoring_core::config::Address;
 use tokio::time::Instant;
 
 use super::{
+    backup::comparisons::Comparisons,
     events::list::EventList,
     forwarded::ForwardedRequests,
     identity::{self, Member},
@@ -67,6 +68,7 @@ pub(crate) struct Node {
     pub(super) contacts: Mutex<Contacts>,
     /// Since when each group here has had no leader that works, for operators.
     pub(super) leaderless: Mutex<BTreeMap<GroupId, Instant>>,
+    pub(super) comparisons: Comparisons,
     pub(super) start_check: StartCheck,
     pub(super) events: Arc<EventList>,
     /// Requests that other nodes have forwarded to this one.
@@ -95,6 +97,7 @@ impl Node {
         router: Router,
         authenticator: Authenticator,
         advertise: Address,
+        dir: Option<std::path::PathBuf>,
         tasks: Tasks,
     ) -> Self {
         Self {
@@ -112,6 +115,7 @@ impl Node {
             foreign: Mutex::default(),
             contacts: Mutex::default(),
             leaderless: Mutex::default(),
+            comparisons: Comparisons::new(dir),
             start_check: StartCheck::default(),
             events: Arc::default(),
             forwarded: ForwardedRequests::default(),

@@ -35,7 +35,7 @@ pub struct Pin {
     pub index: u64,
     /// The shard's arc then; `None` before its first split.
     pub key_range: Option<KeyRange>,
-    pub(super) source: SnapshotSource,
+    pub(crate) source: SnapshotSource,
 }
 
 impl Pin {
@@ -88,7 +88,7 @@ impl<P: Clone + Send + 'static> Pins<P> {
     }
 
     /// Adds a pin. If its shard has `most` already, it replaces the one that would end first.
-    pub(super) fn add(self: &Arc<Self>, group: GroupId, id: PinId, pin: P, most: usize) {
+    pub(crate) fn add(self: &Arc<Self>, group: GroupId, id: PinId, pin: P, most: usize) {
         let mut pins = self.0.lock();
         let of_group = pins.range((group, PinId(0))..=(group, PinId(u64::MAX)));
         if of_group.clone().count() >= most

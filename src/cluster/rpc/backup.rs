@@ -15,6 +15,7 @@ use super::{
     calls,
     coordinator::{Effect, LeaderRpc, leader_calls},
 };
+use crate::runtime::backup::inventories::SectionId;
 
 calls! {
     224 Mark => Vec<Marked>;
@@ -32,6 +33,8 @@ calls! {
     244 ChangeSchedule => DetailedStatus;
     245 PreviewSchedule => Vec<String>;
     246 TryWithoutPruning => Option<String>;
+    247 ReadPinPart => Bytes;
+    248 ComparePin => Compared;
 }
 
 leader_calls! {
@@ -97,6 +100,38 @@ pub struct ReadPin {
     pub index: u64,
     /// The last key that the caller has.
     pub after: Option<Bytes>,
+}
+
+/// Works as [`ReadPin`], with bounds. It needs cluster version 13.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReadPinPart {
+    pub(crate) read: ReadPin,
+    /// The key before which the last chunk ends.
+    pub(crate) end: Option<Bytes>,
+    pub(crate) chunk_bytes: u64,
+    /// Whether it has only the cells that [`ComparePin`] has found. Those that are gone have empty values.
+    pub(crate) only_changes: bool,
+}
+
+/// Has a node take the next step of a pinned state's inventory. It needs cluster version 13.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ComparePin {
+    pub(crate) pin: PinId,
+    pub(crate) group: GroupId,
+    /// See [`Marked::index`].
+    pub(crate) index: u64,
+    pub(crate) section: SectionId,
+    pub(crate) base: Option<SectionId>,
+    pub(crate) is_scheduled: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Compared {
+    Partly,
+    /// The node cannot tell what has changed.
+    Unknown,
+    /// The node has the changes, and leaves out this many cells.
+    Unchanged(u64),
 }
 
 /// Changes a job, and returns it.
@@ -228,8 +263,35 @@ mod tests {
             row(change.clone(), &change_text, &details, &details_text),
             row(PreviewSchedule(change), &change_text, &vec!["n".into()], "01 01 'n'"),
             row(TryWithoutPruning(trial), &trial_text, &None, "00"),
+            row(
+                ReadPinPart {
+                    read: ReadPin { pin, group, index: 6, after: None },
+                    end: Some(key.clone()),
+                    chunk_bytes: 7,
+                    only_changes: true,
+                },
+                "02 03 06 00 | 01 01 'k' | 07 01",
+                &key,
+                "01 'k'",
+            ),
+            row(
+                ComparePin {
+                    pin,
+                    group,
+                    index: 6,
+                    section: SectionId { salt: 7, arc: key_range },
+                    base: None,
+                    is_scheduled: true,
+                },
+                "02 03 06 | 07 04 05 | 00 01",
+                &Compared::Unchanged(8),
+                "02 08",
+            ),
         ];
-        assert_eq!(rows, [224, 225, 226, 227, 228, 229, 230, 231, 240, 241, 242, 243, 244, 245, 246]);
+        assert_eq!(
+            rows,
+            [224, 225, 226, 227, 228, 229, 230, 231, 240, 241, 242, 243, 244, 245, 246, 247, 248]
+        );
         assert_eq!(rows, METHODS, "a call without a row");
     }
 }

@@ -33,6 +33,7 @@ use futures_util::{
 use quoring_api::{
     command::Timestamp,
     error::Error,
+    format::ClusterVersion,
     ids::{Epoch, GroupId, KeyRange, NodeId, PinId, Position},
     transaction::TxnId,
 };
@@ -47,12 +48,13 @@ use tokio::{
 };
 
 use crate::cluster::{
+    consensus::snapshot::chunk_size::ChunkSize,
     peer::{ConnectionClass, Peer},
     replica::holds::MAX_HOLD_TIME,
     router::Router,
     rpc::{
         EncodedCall, Rpc,
-        backup::{EndHolds, Mark, Marked, ReadPin, ReleasePins, RenewPins},
+        backup::{EndHolds, Mark, Marked, ReadPin, ReadPinPart, ReleasePins, RenewPins},
         decode_reply,
         shard::NeedsReplica,
     },
@@ -82,7 +84,7 @@ pub struct Cut {
     /// The longest time for which a shard held its answers, milliseconds.
     pub held_ms: u64,
     router: Router,
-    pin: PinId,
+    pub(super) pin: PinId,
     /// The shards that were not read to their end, in ring order, and the last key read of the first.
     unread: VecDeque<Marked>,
     after: Option<Bytes>,
@@ -92,6 +94,11 @@ pub struct Cut {
     changes: BTreeMap<Bytes, Option<Bytes>>,
     /// Members whose last read has failed. They are asked last.
     failed: BTreeSet<NodeId>,
+    /// Whether the members of the first unread shard send only its changes.
+    only_changes: bool,
+    /// An upper bound of the round trips to the workers, and the size of each one's chunks.
+    round_trip: Duration,
+    sizes: BTreeMap<NodeId, ChunkSize>,
     _keeps_pins: oneshot::Sender<()>,
 }
 
@@ -143,14 +150,41 @@ impl Cut {
         let holds = led.iter().map(|(leader, shards)| {
             call(router, *leader, EndHolds { pin, groups: shards.iter().map(|(group, _)| *group).collect() })
         });
-        let holds = join_all(holds).await;
+        let asked = Instant::now();
+        let (holds, round_trip) = (join_all(holds).await, asked.elapsed());
 
         let mut shards = marks.into_iter().collect::<Result<Vec<_>, _>>()?.concat();
         let held_ms = holds.into_iter().try_fold(0, |longest, held| held.map(|held| held.max(longest)))?;
         shards.sort_by_key(|shard| shard.key_range.start);
         let (router, failed) = (router.clone(), BTreeSet::new());
-        let (unread, (after, committed, changes)) = (shards.into(), Default::default());
-        Ok(Self { map, at, held_ms, router, pin, unread, after, committed, changes, failed, _keeps_pins })
+        let (unread, (after, committed, changes, only_changes, sizes)) = (shards.into(), Default::default());
+        Ok(Self {
+            map,
+            at,
+            held_ms,
+            router,
+            pin,
+            unread,
+            after,
+            committed,
+            changes,
+            failed,
+            only_changes,
+            round_trip,
+            sizes,
+            _keeps_pins,
+        })
+    }
+
+    /// Returns the shard of the next page.
+    pub(super) fn next_shard(&self) -> Option<Marked> {
+        self.unread.front().cloned()
+    }
+
+    /// Has the pages of the next shard show only the changes that these members have found.
+    pub(super) fn read_changes_from(&mut self, members: &[NodeId]) {
+        self.unread[0].members.retain(|member| members.contains(member));
+        self.only_changes = true;
     }
 
     /// Returns the next page of data, shard after shard in ring order.
@@ -169,13 +203,16 @@ impl Cut {
         if self.after.is_none() {
             self.changes = self.read_committed_changes(&shard).await?;
         }
-        let mut page = self.read_from_any(shard, self.after.clone()).await?;
+        let gone = self.only_changes.then(Bytes::new);
+        let mut page =
+            self.read_from_any(shard, self.after.clone(), keys::DATA_END, self.only_changes).await?;
         let data = page.pairs.partition_point(|(key, _)| key < keys::DATA_END);
         page.is_last |= data < page.pairs.len();
         page.pairs.truncate(data);
         self.after = page.pairs.last().filter(|_| !page.is_last).map(|(key, _)| key.clone());
         if page.is_last {
             self.unread.pop_front();
+            self.only_changes = false;
         }
         let is_later = |key: &Bytes| self.after.as_ref().is_some_and(|last| key > last);
         let (later, due): (BTreeMap<_, _>, BTreeMap<_, _>) =
@@ -185,7 +222,10 @@ impl Cut {
             let mut pairs: BTreeMap<_, _> =
                 page.pairs.into_iter().map(|(key, value)| (key, Some(value))).collect();
             pairs.extend(due);
-            page.pairs = pairs.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
+            page.pairs = pairs
+                .into_iter()
+                .filter_map(|(key, value)| Some((key, value.or_else(|| gone.clone())?)))
+                .collect();
         }
         Ok(Some(page))
     }
@@ -225,7 +265,7 @@ impl Cut {
     ) -> Result<Vec<(Bytes, Bytes)>, Error> {
         let (mut pairs, mut after) = (Vec::new(), Some(Bytes::from(after)));
         while after.as_ref().is_some_and(|after| *after < end) {
-            let page = self.read_from_any(shard.clone(), after).await?;
+            let page = self.read_from_any(shard.clone(), after, &end, false).await?;
             after = page.pairs.last().filter(|_| !page.is_last).map(|(key, _)| key.clone());
             pairs.extend(page.pairs.into_iter().filter(|(key, _)| *key < end));
         }
@@ -233,19 +273,29 @@ impl Cut {
     }
 
     /// Reads the keys after `after`. All members have pinned the same state, so each can continue where
-    /// another has failed. Followers are asked first.
-    async fn read_from_any(&mut self, mut shard: Marked, after: Option<Bytes>) -> Result<Page, Error> {
+    /// another has failed. Followers are asked first. Before cluster version 13, the page may reach beyond
+    /// `end`.
+    async fn read_from_any(
+        &mut self,
+        mut shard: Marked,
+        after: Option<Bytes>,
+        end: &[u8],
+        only_changes: bool,
+    ) -> Result<Page, Error> {
+        let read = ReadPin { pin: self.pin, group: shard.group, index: shard.index, after };
+        let part = ReadPinPart { read, end: Some(Bytes::copy_from_slice(end)), chunk_bytes: 0, only_changes };
         shard.members.sort_by_key(|member| self.failed.contains(member));
         let (until, mut why) = (Instant::now() + PIN_READ_TIMEOUT, String::new());
         while Instant::now() < until {
             for member in &shard.members {
-                match self.read(*member, &shard, after.as_ref()).await {
+                match self.read(*member, &shard, &part).await {
                     Ok(page) => {
                         self.failed.remove(member);
                         return Ok(page);
                     }
                     Err(error) => {
                         self.failed.insert(*member);
+                        self.sizes.remove(member);
                         why = format!("node {member}: {error}");
                     }
                 }
@@ -258,12 +308,21 @@ impl Cut {
         )))
     }
 
-    async fn read(&self, member: NodeId, shard: &Marked, after: Option<&Bytes>) -> anyhow::Result<Page> {
-        let read = ReadPin { pin: self.pin, group: shard.group, index: shard.index, after: after.cloned() };
-        let (call, deadline) = (EncodedCall::new(&read), Instant::now() + PIN_READ_TIMEOUT);
+    async fn read(&mut self, member: NodeId, shard: &Marked, part: &ReadPinPart) -> anyhow::Result<Page> {
+        let (map, after, began) = (self.router.require_map()?, part.read.after.as_ref(), Instant::now());
+        let size = self.sizes.entry(member).or_insert_with(|| ChunkSize::new(self.round_trip));
+        let call = match map.settings.version >= ClusterVersion::LARGE_SHARDS {
+            true => EncodedCall::new(&ReadPinPart { chunk_bytes: size.bytes as u64, ..part.clone() }),
+            false => EncodedCall::new(&part.read),
+        };
+        let deadline = began + PIN_READ_TIMEOUT;
         let reply =
             self.router.call_encoded(&Peer::Node(member), ConnectionClass::Bulk, &call, deadline).await?;
         let chunk = Chunk::decode(decode_reply::<ReadPin>(&reply)?)?;
+        // A short last chunk says nothing about the speed of the link.
+        if !chunk.last {
+            size.adapt(began.elapsed(), map.all_settings().transfer_bytes_per_second);
+        }
         Ok(Page {
             begins: after.is_none().then_some(shard.key_range),
             pairs: chunk.cells(after)?,

@@ -25,7 +25,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
 
-use super::cut::{Cut, Page};
+use super::{copy, cut::Cut};
 use crate::{
     cluster::{
         router::Router,
@@ -38,7 +38,7 @@ use crate::{
     node::state::Node,
     runtime::{
         backup::{
-            self, Backup, Head, Key, Location, Pace, Sink, Work, Writer,
+            self, Backup, Head, Key, Location, Pace, Sink, Writer,
             scheduled::{Label, Ledger, mark_verified},
         },
         tasks::spawn_blocking,
@@ -282,13 +282,6 @@ async fn ask<R: LeaderRpc + Clone>(router: &Router, request: R) -> Result<R::Rep
     Err(Stop::Dismissed)
 }
 
-pub(super) async fn write_page(writer: &mut Writer, page: Page) -> Result<(), backup::Error> {
-    if let Some(key_range) = page.begins {
-        writer.begin_shard(key_range).await?;
-    }
-    writer.write(page.pairs).await
-}
-
 /// Reads a complete backup as a restore would. Its bases are left out if that is allowed and saves work.
 pub(in crate::node) async fn verify(
     job: &Job,
@@ -398,25 +391,12 @@ impl Attempt<'_> {
         let new = Writer::under(cut.map.partitioner(), sink, head, key.as_ref(), base)?;
         let writer =
             unfinished.insert(new.with_settings(cut.map.all_settings()).with_timeout(step_timeout(&job)));
-        // An operator waits for a full backup, but the others are routine work.
-        let is_routine = job.is_scheduled() || job.base.is_some();
-        let (mut began, mut pace) = (Instant::now(), Pace::by_cpus());
-        while let Some(page) = cut.next_page().await.map_err(Stop::CutLost)? {
-            let (cells, bytes, is_last) = (page.pairs.len() as u64, page.bytes, page.is_last);
-            write_page(writer, page).await?;
-            if let Some(rate) = job.bytes_per_second {
-                sleep_until(began + Duration::from_micros(bytes * 1_000_000 / rate)).await;
-                began = Instant::now();
-            } else if is_routine {
-                // The worker and this node have each passed over the page.
-                pace.after(Work { cells: 2 * cells, bytes: 2 * bytes }).await;
-                pace.after(writer.take_work()).await;
-            }
-            let progress = &mut self.job.lock().progress;
-            progress.shards_done += u64::from(is_last);
-            progress.bytes_read += bytes;
-            progress.bytes = writer.bytes();
-        }
+        copy::all_shards(self.router, &self.job, &mut cut, writer).await.map_err(
+            |failure| match failure {
+                copy::Failure::CutLost(error) => Stop::CutLost(error),
+                copy::Failure::Place(error) => error.into(),
+            },
+        )?;
         let map = cut.map.clone();
         drop(cut);
         // Either a cancel precedes this report and refuses it, or this report refuses every cancel.

@@ -6,13 +6,20 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use quoring_api::{
     error::Error,
-    ids::{GroupId, KeyRange},
+    ids::{GroupId, KeyRange, PinId},
 };
+use quoring_core::shard::{AnyShard, keys};
+use raft_store::{Chunk, SnapshotPosition, StoreError};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    cluster::rpc::backup::{EndHolds, Mark, Marked, ReadPin},
+    cluster::{
+        consensus::snapshot::chunk_size::ChunkSize,
+        replica::{pins::Pin, shard::unavailable},
+        rpc::backup::{ComparePin, Compared, EndHolds, Mark, Marked, ReadPin, ReadPinPart},
+    },
     node::state::Node,
+    runtime::tasks::spawn_blocking,
 };
 
 /// How long a read waits for a follower to apply the mark.
@@ -61,21 +68,57 @@ async fn of_shard<T>(group: GroupId, work: impl Future<Output = Result<T, Error>
     work.await.map_err(|error| Error::Unavailable(format!("shard {group}: {error}")))
 }
 
-pub(in crate::node) async fn read_pin(
-    node: &Node,
-    ReadPin { pin, group, index, after }: ReadPin,
-) -> Result<Bytes, Error> {
-    let (host, until) = (&node.host, Instant::now() + MARK_APPLY_TIMEOUT);
-    let pinned = loop {
+async fn pinned(node: &Node, group: GroupId, pin: PinId, index: u64) -> Result<Pin, Error> {
+    let until = Instant::now() + MARK_APPLY_TIMEOUT;
+    loop {
         match node.pins().get(group, pin) {
-            Some(pinned) if pinned.index == index => break pinned,
+            Some(pinned) if pinned.index == index => return Ok(pinned),
             _ if Instant::now() < until => sleep(MARK_POLL_INTERVAL).await,
             _ => return Err(Error::NotFound("the state at the cut is not pinned here".into())),
         }
-    };
-    let chunk = pinned.read(host, after).await.map_err(|error| Error::Unavailable(error.to_string()))?;
-    if host.store().is_corrupted() {
-        return Err(Error::Unavailable("the state of this node is corrupt".into()));
     }
+}
+
+fn check_whole(node: &Node) -> Result<(), Error> {
+    if node.host.store().is_corrupted() {
+        Err(unavailable("the state of this node is corrupt"))
+    } else {
+        Ok(())
+    }
+}
+
+pub(in crate::node) async fn compare_pin(node: &Node, request: ComparePin) -> Result<Compared, Error> {
+    let view = pinned(node, request.group, request.pin, request.index).await?.view();
+    check_whole(node)?;
+    if node.host.store().is_low_on_space() {
+        return Err(unavailable("this node's disk has no space for an inventory"));
+    }
+    let shard = AnyShard::new(request.group, node.router.require_map()?.partitioner());
+    node.comparisons.step(view, shard, request).await
+}
+
+pub(in crate::node) async fn read_pin(node: &Node, request: ReadPinPart) -> Result<Bytes, Error> {
+    let ReadPinPart { read: ReadPin { pin, group, index, mut after }, end, chunk_bytes, only_changes } =
+        request;
+    let (pinned, max_bytes) = (pinned(node, group, pin, index).await?, ChunkSize::granted(chunk_bytes));
+    let changes = only_changes.then(|| node.comparisons.changes(group, pin));
+    let changes =
+        changes.map(|it| it.ok_or_else(|| unavailable("the changes are not known here"))).transpose()?;
+    let read = async {
+        if let Some(changes) = changes {
+            let (view, last) = (pinned.view(), after.clone().unwrap_or_default());
+            let failed = |reason| StoreError::Engine { verb: "read the changed cells", reason };
+            let cells = spawn_blocking(move || changes.read(&view, &last, max_bytes)).await;
+            let cells = cells.map_err(|error| failed(error.to_string()))?.map_err(|fatal| failed(fatal.0))?;
+            if !cells.is_empty() {
+                return Ok(Chunk::of_cells(&cells));
+            }
+            // An increment has all idempotency records, which follow the expiry index.
+            after = after.max(Some(keys::expiries().1.into()));
+        }
+        pinned.source.chunk_within(SnapshotPosition { seq: 0, after }, end, max_bytes).await
+    };
+    let chunk = node.host.throttled(read).await.map_err(unavailable)?;
+    check_whole(node)?;
     Ok([&chunk.header()[..], &chunk.body].concat().into())
 }

@@ -11,10 +11,7 @@ use quoring_api::error::Error;
 use quoring_core::auth::Auth;
 use tokio::{sync::mpsc, task::JoinSet, time::Instant};
 
-use super::{
-    cut::Cut,
-    job::{new_id, write_page},
-};
+use super::{cut::Cut, job::new_id};
 use crate::{
     cluster::{router::Router, rpc::auth::ConfirmMap},
     runtime::backup::{Head, Sink, Writer},
@@ -60,7 +57,10 @@ async fn write(router: Router, mut cut: Cut, sink: Sink) -> anyhow::Result<()> {
     let mut writer =
         Writer::under(cut.map.partitioner(), sink, head, None, None)?.with_settings(cut.map.all_settings());
     while let Some(page) = cut.next_page().await? {
-        write_page(&mut writer, page).await?;
+        if let Some(key_range) = page.begins {
+            writer.begin_shard(key_range).await?;
+        }
+        writer.write(page.pairs).await?;
     }
     writer.finish().await?;
     Ok(())

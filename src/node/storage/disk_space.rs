@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     node::{state::Node, storage::activity::Activity},
-    runtime::tasks::spawn_blocking,
+    runtime::{backup::inventories::Inventories, tasks::spawn_blocking},
 };
 
 /// Interval between measurements of the disk. Data written in between comes out of the reserve.
@@ -54,8 +54,12 @@ pub(in crate::node) async fn reclaim(node: Arc<Node>) {
             steps_left = 1 + FURTHER_RECLAIM_STEPS;
         }
         if steps_left > 0 {
-            let store = node.host.store().clone();
-            let has_more = match spawn_blocking(move || store.reclaim()).await {
+            let (store, dir) = (node.host.store().clone(), node.comparisons.dir.clone());
+            let reclaim = move || {
+                dir.filter(|_| store.is_low_on_space()).inspect(|dir| Inventories::remove_all(dir));
+                store.reclaim()
+            };
+            let has_more = match spawn_blocking(reclaim).await {
                 Ok(Ok(has_more)) => has_more,
                 Ok(Err(error)) => {
                     tracing::debug!(%error, "reclaim disk space");

@@ -5,12 +5,14 @@
 //!
 //! Not here: how the shards agree on a moment, and how a cluster takes the data back.
 
+pub(crate) mod comparison;
 mod error;
 mod frame;
 mod frame_index;
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "../../../fuzz/backup.rs"]
 pub(crate) mod fuzz;
+pub(crate) mod inventories;
 mod layer;
 mod location;
 mod manifest;

@@ -15,6 +15,7 @@ use quoring_core::{
 use super::{
     error::{Error, damaged},
     frame::Key,
+    inventories::SectionId,
     layer::Layer,
     location::Location,
     manifest::{Manifest, Section},
@@ -23,6 +24,9 @@ use super::{
 
 /// A chain up to this size costs less than one frame of a large one, bytes.
 const SMALL_CHAIN_BYTES: u64 = 1 << 20;
+
+/// Roughly what the lookup of one row reads: a compressed frame.
+const LOOKUP_BYTES: u64 = 512 << 10;
 
 /// The most backups in a chain: a full one and its increments.
 pub(super) const MAX_CHAIN_BACKUPS: usize = 32;
@@ -85,10 +89,13 @@ impl Backup {
         self.layers.iter().map(|layer| layer.source.length).sum::<u64>() <= SMALL_CHAIN_BYTES
     }
 
-    /// Returns whether a seek in an arc is cheap. It is not in a backup of 0.3.0.
-    pub(crate) fn is_indexed(&self, key_range: KeyRange) -> bool {
+    /// Returns whether this many rows of a section are cheaper to look up one by one than in one pass.
+    pub(crate) fn are_few_rows(&self, key_range: KeyRange, rows: usize) -> bool {
         let full = &self.layers[self.layers.len() - 1];
-        full.section_of(key_range).is_ok_and(|section| !full.place_of_index(section).is_empty())
+        full.section_of(key_range).is_ok_and(|section| {
+            let bytes = section.offsets[1].saturating_sub(section.offsets[0]);
+            !full.place_of_index(section).is_empty() && rows as u64 <= bytes / LOOKUP_BYTES
+        })
     }
 
     /// Returns the table of contents.
@@ -123,6 +130,11 @@ impl Backup {
     /// Returns the place and the stored bytes of this backup, then those of its bases.
     pub fn chain(&self) -> Vec<(&Location, u64)> {
         self.layers.iter().map(|layer| (&layer.source.location, layer.source.length)).collect()
+    }
+
+    /// Returns the section that has an arc.
+    pub(super) fn section_id(&self, arc: KeyRange) -> Option<SectionId> {
+        Some(SectionId { salt: self.layers[0].codec.salt, arc: self.manifest().section_of(arc)?.key_range })
     }
 
     /// Checks that an increment of this backup can have a shard with this arc.

@@ -2,7 +2,8 @@
 //!
 //! An increment has the cells whose version or TTL differs from the base, and an empty value for each
 //! cell that is gone. A shard keeps no trace of a delete, and a new TTL takes no version, so "newer than
-//! the base" would miss both. The writer therefore walks the base beside the shard.
+//! the base" would miss both. The writer therefore walks the base beside the shard, unless a replica has
+//! [compared](super::comparison) them.
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -14,7 +15,10 @@ use quoring_api::{
 };
 use quoring_core::{
     config::ClusterSettings,
-    shard::import::{self, Export, Kept},
+    shard::{
+        import::{self, Export, Kept},
+        keys,
+    },
 };
 use ring::digest::{Context, SHA256};
 use xxhash_rust::xxh3::xxh3_64;
@@ -23,6 +27,7 @@ use super::{
     error::{Error, blocking, within},
     frame::{Codec, END_MARK, Key, Kind},
     frame_index::IndexBuilder,
+    inventories::SectionId,
     manifest::{Head, Manifest, Section},
     pace::Work,
     reader::{Backup, MAX_CHAIN_BACKUPS},
@@ -48,6 +53,8 @@ pub struct Writer {
     base_cell: Option<(Bytes, Bytes)>,
     /// The shard that is being written.
     shard: Option<(Section, Export)>,
+    /// Whether only its changes arrive.
+    has_only_changes: bool,
     /// Its idempotency records, whose size the shard bounds.
     answers: Vec<(Vec<u8>, Bytes)>,
     /// The JSON of the cluster's settings, if they are known.
@@ -81,6 +88,7 @@ impl Writer {
             base,
             base_cell: None,
             shard: None,
+            has_only_changes: false,
             answers: Vec::new(),
             settings: String::new(),
             chunk: Vec::new(),
@@ -139,11 +147,27 @@ impl Writer {
         self.base.as_mut().map(Backup::take_work).unwrap_or_default()
     }
 
+    /// Returns the section of a shard in this backup, and the one that has its arc in the base.
+    pub(crate) fn section_ids(&self, arc: KeyRange) -> (SectionId, Option<SectionId>) {
+        (SectionId { salt: self.codec.salt, arc }, self.base.as_ref().and_then(|base| base.section_id(arc)))
+    }
+
+    /// Begins the next shard, of which only the changes follow. The base has its `unchanged` other cells.
+    pub(crate) async fn begin_changes(&mut self, key_range: KeyRange, unchanged: u64) -> Result<(), Error> {
+        self.begin_section(key_range, Some(unchanged)).await
+    }
+
+    async fn begin_section(&mut self, key_range: KeyRange, unchanged: Option<u64>) -> Result<(), Error> {
+        self.end_shard().await?;
+        let cells = unchanged.unwrap_or(0);
+        let section = Section { key_range, version: 0, cells, answers: 0, offsets: [self.bytes(); 3] };
+        (self.shard, self.has_only_changes) = (Some((section, Export::new(key_range))), unchanged.is_some());
+        Ok(())
+    }
+
     /// Begins the next shard in ring order.
     pub async fn begin_shard(&mut self, key_range: KeyRange) -> Result<(), Error> {
-        self.end_shard().await?;
-        let section = Section { key_range, version: 0, cells: 0, answers: 0, offsets: [self.bytes(); 3] };
-        self.shard = Some((section, Export::new(key_range)));
+        self.begin_section(key_range, None).await?;
         if let Some(base) = &mut self.base {
             if let Some(earlier) = self.manifest.sections.iter().nth_back(MAX_DESCENDANTS - 1)
                 && base.full().section_of(earlier.key_range) == base.full().section_of(key_range)
@@ -160,8 +184,13 @@ impl Writer {
     /// Takes the next keys of the shard's state, in ascending order.
     pub async fn write(&mut self, pairs: Vec<(Bytes, Bytes)>) -> Result<(), Error> {
         let (mut section, mut export) = self.shard.take().expect("a shard was begun");
+        let (cells, _) = keys::cells();
         for (key, value) in pairs {
-            match export.next(&key, &value).map_err(|fatal| Error::Storage(fatal.0))? {
+            let is_change = self.has_only_changes && key.starts_with(&cells);
+            let kept = if is_change && value.is_empty() { Ok(None) } else { export.next(&key, &value) };
+            match kept.map_err(|fatal| Error::Storage(fatal.0))? {
+                // The cell is deleted, or has expired.
+                None if is_change => self.push_cell(&key, &[]).await?,
                 None => {}
                 Some(Kept::Version(version)) => section.version = version,
                 Some(Kept::Cell) => {

@@ -282,8 +282,8 @@ pub(super) enum NameIndex {
 }
 
 impl NameIndex {
-    /// The two kinds differ only in their first nine bytes.
-    fn place(self, mut key: Vec<u8>) -> Vec<u8> {
+    /// Moves an entry of any name index to this one. They differ only in their first nine bytes.
+    pub(super) fn place(self, mut key: Vec<u8>) -> Vec<u8> {
         let (kind, number) = match self {
             Self::Of(group) => (NAME, group.0),
             Self::At(position) => (PLACED_NAME, position.0),

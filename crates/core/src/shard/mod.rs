@@ -16,6 +16,8 @@ pub mod etcd;
 pub mod growth;
 pub mod import;
 pub mod intent;
+#[doc(hidden)]
+pub mod inventory;
 pub mod json_merge;
 pub mod keys;
 pub mod leases;

@@ -48,6 +48,13 @@ impl Chunk {
         chunk
     }
 
+    /// Returns a chunk with these cells, which is not the last one.
+    pub fn of_cells(cells: &[(Bytes, Bytes)]) -> Chunk {
+        let mut body = Vec::new();
+        cells.iter().for_each(|(key, value)| put_cell(key, value, &mut body));
+        Chunk::new(0, 0, false, body.into())
+    }
+
     /// Returns the bytes that precede the body on the wire.
     pub fn header(&self) -> [u8; CHUNK_HEADER_BYTES] {
         let mut header = [0; CHUNK_HEADER_BYTES];
