@@ -1,4 +1,4 @@
-//! `quoring restore`. It verifies the whole backup before it starts or changes anything.
+//! `quoring restore`. It verifies all that it will read before it starts or changes anything.
 
 pub(super) mod inspect;
 mod keyspace;

@@ -149,7 +149,8 @@ impl Undo {
         ))
     }
 
-    /// Verifies the backup. Returns what the name `from` means in it, and the number of selected items.
+    /// Verifies the selected part of the backup. Returns what the name `from` means in it, and the number of
+    /// selected items.
     async fn find(
         &self,
         backup: &mut Backup,
@@ -157,7 +158,7 @@ impl Undo {
         selection: &Selection,
     ) -> Result<(Namespace, u64), Failure> {
         let (mut consul_keys, mut elsewhere, key_columns) = (0, None, consul::key_column(""));
-        let is_selected_cell = |key: &[u8]| {
+        let mut is_selected_cell = |key: &[u8]| {
             let Ok(name) = keys::read_cell(key) else { return false };
             let is_hidden = keys::is_of_leases(key);
             let (table, is_selected) = match name.column.strip_prefix(&key_columns) {
@@ -171,7 +172,23 @@ impl Undo {
             consul_keys += u64::from(is_selected && is_hidden);
             is_selected && !is_hidden
         };
-        let cells = verify(backup, is_selected_cell).await?;
+        let mut cells = 0;
+        if backup.is_small() {
+            // This also finds a match in another table, for the hint.
+            cells = verify(backup, is_selected_cell).await?;
+        } else {
+            let bar = bar("verifying", backup.manifest().cells());
+            let mut count = |key: &[u8]| {
+                cells += u64::from(is_selected_cell(key));
+                bar.inc(1);
+            };
+            let datacenter = datacenter_in(from).map(|name| Namespace::Datacenter(name.to_owned()));
+            for namespace in [Namespace::Table(from.to_owned())].into_iter().chain(datacenter) {
+                Box::pin(undo::verify_selection(backup, &namespace, selection, &mut count))
+                    .await
+                    .map_err(failed)?;
+            }
+        }
         match (cells, datacenter_in(from).filter(|_| consul_keys > 0)) {
             (0, None) => Err(nothing_selected(from, selection, elsewhere)),
             (0, Some(name)) => Ok((Namespace::Datacenter(name.to_owned()), consul_keys)),

@@ -1,9 +1,10 @@
 //! Fills a new cluster. The cells of a backup have one order, and the map records how many are loaded, so any
-//! later run goes on from there.
+//! later run goes on from there. That run repeats what was loaded ahead of the first unfinished section.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quoring_api::partitioner::AnyPartitioner;
 use quoring_client::Target;
 use quoring_core::{
@@ -11,6 +12,7 @@ use quoring_core::{
     shard::{import, keys},
 };
 use serde::Deserialize as _;
+use tokio::sync::Mutex;
 
 use super::{
     answers,
@@ -18,11 +20,50 @@ use super::{
 };
 use crate::{
     cluster::rpc::restore::Upload,
-    runtime::backup::{self, Backup},
+    runtime::backup::{self, Backup, Section},
 };
 
 /// How often a restore records its progress. Each time, every node gets a new map.
 const CHECKPOINTS: u64 = 50;
+
+/// The sections that are loaded at once.
+const MAX_CONCURRENT_SECTIONS: usize = 4;
+
+/// How far the sections are.
+struct Loaded {
+    /// For each section: how many of its first cells are committed, and how many it has.
+    sections: Vec<(u64, u64)>,
+    /// The total when the map last got a checkpoint.
+    recorded: u64,
+}
+
+impl Loaded {
+    fn new(sections: &[Section], recorded: u64) -> Self {
+        let mut rest = recorded;
+        let take = |section: &Section| {
+            let done = rest.min(section.cells);
+            rest -= done;
+            (done, section.cells)
+        };
+        Self { sections: sections.iter().map(take).collect(), recorded }
+    }
+
+    fn total(&self) -> u64 {
+        self.sections.iter().map(|(done, _)| done).sum()
+    }
+
+    fn gapless(&self) -> u64 {
+        let whole = self.sections.iter().take_while(|(done, cells)| done == cells).count();
+        self.sections.iter().take(whole + 1).map(|(done, _)| done).sum()
+    }
+
+    /// Notes the progress of a section. Returns the cells without a gap, if they have become more.
+    fn note(&mut self, section: usize, done: u64) -> Option<u64> {
+        let before = self.gapless();
+        self.sections[section].0 = self.sections[section].0.max(done);
+        Some(self.gapless()).filter(|cells| *cells > before)
+    }
+}
 
 /// Restores a verified backup into a cluster that awaits one, and reports the number of cells loaded. Returns
 /// false if the cluster was restored from it before.
@@ -51,45 +92,64 @@ pub async fn restore_cluster(
     if begun.done {
         return Ok(false);
     }
-    let (mut pipeline, mut read, mut recorded) = (Pipeline::default(), 0, begun.loaded);
-    report(recorded.min(cells));
-    for section in &manifest.sections {
-        if read + section.cells <= begun.loaded {
-            read += section.cells;
-            continue;
-        }
-        backup.seek_cells(section.key_range).await?;
-        loop {
-            let mut chunk = Vec::new();
-            while chunk.len() < REQUEST_BYTES
-                && let Some((key, value)) = backup.next().await?
-            {
-                read += 1;
-                if read > begun.loaded {
-                    let key = if moves_rows { moved(&key, partitioner)? } else { key };
-                    import::put_pair(&mut chunk, &key, &value);
+    let (send, loaded) = (&send, Loaded::new(&manifest.sections, begun.loaded));
+    report(loaded.total());
+    // Under one lock, no progress is shown before its checkpoint.
+    let progress = &Mutex::new((loaded, report));
+    let load = |number: usize| {
+        let (mut backup, section) = (backup.fork(), manifest.sections[number]);
+        let (mut pipeline, mut read) = (Pipeline::default(), 0);
+        async move {
+            let skipped = progress.lock().await.0.sections[number].0;
+            if skipped == section.cells {
+                return Ok::<_, Error>(());
+            }
+            backup.seek_cells(section.key_range).await?;
+            loop {
+                let mut chunk = Vec::new();
+                while chunk.len() < REQUEST_BYTES
+                    && let Some((key, value)) = backup.next().await?
+                {
+                    read += 1;
+                    if read > skipped {
+                        let key = if moves_rows { moved(&key, partitioner)? } else { key };
+                        import::put_pair(&mut chunk, &key, &value);
+                    }
+                }
+                let is_over = chunk.is_empty();
+                match is_over {
+                    true => pipeline.drain(0).await?,
+                    false => pipeline.push(read, send(Upload::Cells(chunk.into()))).await?,
+                }
+                let (loaded, report) = &mut *progress.lock().await;
+                if let Some(gapless) = loaded.note(number, pipeline.done) {
+                    if loaded.total() > loaded.recorded + items / CHECKPOINTS {
+                        send(Upload::Step(Step::Loaded(gapless))).await?;
+                        loaded.recorded = loaded.total();
+                    }
+                    report(loaded.total());
+                }
+                if is_over {
+                    return Ok(());
                 }
             }
-            if chunk.is_empty() {
-                break;
-            }
-            pipeline.push(read, send(Upload::Cells(chunk.into()))).await?;
-            if pipeline.done > recorded + items / CHECKPOINTS {
-                recorded = send(Upload::Step(Step::Loaded(pipeline.done))).await?.loaded;
-            }
-            report(pipeline.done.max(recorded));
         }
-    }
+    };
+    stream::iter(0..manifest.sections.len())
+        .map(Ok)
+        .try_for_each_concurrent(MAX_CONCURRENT_SECTIONS, load)
+        .await?;
+    let mut pipeline = Pipeline::default();
     // The records come last, because they age from their import on. A later run sends all of them again.
     if begun.loaded < items {
         for ages_ms in answers::passes(backup).await? {
             for upload in answers::uploads(backup, ages_ms, moves_rows).await? {
-                pipeline.push(read, send(upload)).await?;
+                pipeline.push(cells, send(upload)).await?;
             }
         }
     }
     pipeline.drain(0).await?;
-    report(cells);
+    progress.lock().await.1(cells);
     send(Upload::Step(Step::Loaded(items))).await?;
     send(Upload::Step(Step::Open)).await?;
     Ok(true)
@@ -100,4 +160,17 @@ pub async fn restore_cluster(
 fn moved(key: &[u8], partitioner: AnyPartitioner) -> Result<Bytes, backup::Error> {
     let name = keys::read_cell(key).map_err(|fatal| backup::Error::Damaged(fatal.0))?;
     Ok(keys::cell(&name.table, partitioner.position(&name.row), &name.row, name.column).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_checkpoint_ends_at_the_first_gap() {
+        let mut loaded = Loaded { sections: vec![(2, 10), (0, 0), (0, 10), (0, 10)], recorded: 2 };
+        let checkpoints =
+            [(3, 10), (2, 5), (0, 0), (0, 9), (0, 10), (2, 10)].map(|(at, done)| loaded.note(at, done));
+        assert_eq!(checkpoints, [None, None, None, Some(9), Some(15), Some(30)]);
+    }
 }

@@ -1,9 +1,9 @@
 //! The requests of a restore that are under way.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Duration};
 
 use quoring_client::TargetError;
-use tokio::task::JoinHandle;
+use tokio::{task::JoinHandle, time::Instant};
 
 use crate::runtime::{backup, tasks::spawn};
 
@@ -11,6 +11,9 @@ use crate::runtime::{backup, tasks::spawn};
 pub(super) const REQUEST_BYTES: usize = 256 << 10;
 /// The most requests under way: enough to keep a shard's log busy.
 const MAX_RESTORE_REQUESTS: usize = 8;
+/// A pipeline grows with each request that is faster than this, and is halved otherwise. On a slow link, the
+/// requests of several full pipelines would time out.
+const QUICK_RESTORE_REQUEST: Duration = Duration::from_secs(2);
 
 /// Why a restore has stopped.
 #[derive(Debug, thiserror::Error)]
@@ -26,7 +29,9 @@ pub enum Error {
 /// Requests under way, oldest first. Dropping it cancels them.
 #[derive(Default)]
 pub(super) struct Pipeline {
-    requests: VecDeque<JoinHandle<Result<u64, TargetError>>>,
+    requests: VecDeque<JoinHandle<Result<(u64, Duration), TargetError>>>,
+    /// The requests that stay under way while the next one is made.
+    depth: usize,
     /// All items before this number are committed.
     pub(super) done: u64,
 }
@@ -38,14 +43,17 @@ impl Pipeline {
         end: u64,
         request: impl Future<Output = Result<T, TargetError>> + Send + 'static,
     ) -> Result<(), Error> {
-        self.requests.push_back(spawn(async move { request.await.map(|_| end) }));
-        self.drain(MAX_RESTORE_REQUESTS - 1).await
+        let began = Instant::now();
+        self.requests.push_back(spawn(async move { request.await.map(|_| (end, began.elapsed())) }));
+        self.drain(self.depth.max(1)).await
     }
 
     /// Waits until at most `left` requests are under way.
     pub(super) async fn drain(&mut self, left: usize) -> Result<(), Error> {
         while self.requests.len() > left {
-            self.done = (&mut self.requests[0]).await.expect("a request does not panic")?;
+            let (end, took) = (&mut self.requests[0]).await.expect("a request does not panic")?;
+            let depth = if took < QUICK_RESTORE_REQUEST { self.depth + 1 } else { self.depth / 2 };
+            (self.done, self.depth) = (end, depth.min(MAX_RESTORE_REQUESTS - 1));
             self.requests.pop_front();
         }
         Ok(())
@@ -55,5 +63,25 @@ impl Pipeline {
 impl Drop for Pipeline {
     fn drop(&mut self) {
         self.requests.iter().for_each(JoinHandle::abort);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_quick_requests_fill_the_pipeline() {
+        let mut pipeline = Pipeline::default();
+        for (seconds, under_way) in [(1, MAX_RESTORE_REQUESTS - 1), (3, 1)] {
+            for end in 0..20 {
+                let request = async move {
+                    tokio::time::sleep(Duration::from_secs(seconds)).await;
+                    Ok(())
+                };
+                pipeline.push(end, request).await.unwrap();
+            }
+            assert_eq!(pipeline.requests.len(), under_way);
+        }
     }
 }

@@ -142,6 +142,14 @@ impl Stock {
         names
     }
 
+    /// Returns the last backup of the first chain after these, among those that are whole and have our key.
+    pub(crate) fn successor(&self, expired: &[Name]) -> Option<Name> {
+        let (last, mut later) = (expired.iter().map(|name| name.chain).max()?, self.restorable());
+        later.retain(|name| name.chain > last && self.ledger.backups[name].key == self.key);
+        let chain = later.first()?.chain;
+        later.into_iter().rfind(|name| name.chain == chain)
+    }
+
     /// Works as [`Self::prunable`], for a backup that begins now.
     pub(crate) fn prunable_by_next(&self, policy: &BackupPolicy, now: Timestamp) -> Vec<Name> {
         let Some((mut next, _)) = self.ledger.own().next_back() else { return Vec::new() };

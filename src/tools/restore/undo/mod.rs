@@ -7,6 +7,7 @@ mod datacenter;
 mod item;
 mod job;
 mod source;
+mod spans;
 mod table;
 
 use std::{mem, sync::Arc};
@@ -18,7 +19,8 @@ pub(crate) use self::{
     datacenter::serves_datacenter,
     item::{Item, Namespace},
     job::{Job, Outcome, Policy, is_forbidden},
-    source::{Items, Selection},
+    source::Items,
+    spans::{Selection, verify_selection},
 };
 use super::pipeline::{Error, Pipeline, REQUEST_BYTES};
 use crate::runtime::clock::Clock;
@@ -91,8 +93,8 @@ pub(crate) async fn run(
         finished: Arc::default(),
         observe,
     };
-    for arc in items.arcs() {
-        items.seek(arc).await?;
+    for span in 0..items.spans.len() {
+        items.seek(span).await?;
         while let Some(item) = items.next().await? {
             if item.content.expires_at.is_some_and(|at| at <= clock.wall()) {
                 (sender.observe)(&item, Outcome::Expired);

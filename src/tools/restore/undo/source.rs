@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quoring_api::{
     command::{Cell, KV_COLUMN},
-    ids::{KeyRange, Position},
+    ids::Position,
     lease::LEASE_TABLE,
 };
 use quoring_core::shard::{
@@ -14,36 +14,11 @@ use quoring_core::shard::{
     view::Fatal,
 };
 
-use super::item::{Content, Item, Namespace};
+use super::{
+    item::{Content, Item, Namespace},
+    spans::{self, Selection, Span},
+};
 use crate::runtime::backup::{Backup, Error};
-
-/// What follows the key of a large Terraform state in the keys of its chunks.
-const TERRAFORM_CHUNKS: &str = "/tfstate.";
-
-/// The rows or keys to restore. Without any name or prefix, those are all.
-#[derive(Default)]
-pub(crate) struct Selection {
-    pub(crate) names: Vec<String>,
-    pub(crate) prefixes: Vec<String>,
-}
-
-impl Selection {
-    pub(crate) fn is_all(&self) -> bool {
-        self.names.is_empty() && self.prefixes.is_empty()
-    }
-
-    pub(crate) fn has_row(&self, row: &str) -> bool {
-        self.is_all()
-            || self.names.iter().any(|name| name == row)
-            || self.prefixes.iter().any(|prefix| row.starts_with(prefix))
-    }
-
-    /// The key of a large Terraform state only lists its chunks, and is useless without them.
-    pub(crate) fn has_consul_key(&self, key: &str) -> bool {
-        let is_state = |state: &str| self.names.iter().any(|name| name.trim_end_matches('/') == state);
-        self.has_row(key) || key.rsplit_once(TERRAFORM_CHUNKS).is_some_and(|(state, _)| is_state(state))
-    }
-}
 
 fn damaged(fatal: Fatal) -> Error {
     Error::Damaged(fatal.0)
@@ -77,6 +52,9 @@ pub(crate) struct Items<'a> {
     parts: Backup,
     selection: &'a Selection,
     of: Origin<'a>,
+    /// The table and the rows that may have items.
+    table: &'a str,
+    pub(super) spans: Vec<Span>,
 }
 
 enum Origin<'a> {
@@ -98,6 +76,7 @@ struct Datacenter {
 
 impl<'a> Items<'a> {
     pub(crate) fn new(backup: &'a mut Backup, of: &'a Namespace, selection: &'a Selection) -> Self {
+        let (table, spans) = spans::of(backup, of, selection);
         let of = match of {
             Namespace::Table(name) => Origin::Table(Table { name, range: keys::table(name) }),
             Namespace::Datacenter(name) => {
@@ -107,22 +86,15 @@ impl<'a> Items<'a> {
                 Origin::Datacenter(Datacenter { row, position, range, copy: CopiedDatacenter::default() })
             }
         };
-        Self { parts: backup.fork(), backup, selection, of }
+        Self { parts: backup.fork(), backup, selection, of, table, spans }
     }
 
-    /// Returns the arcs of the backup's shards that may have items.
-    pub(super) fn arcs(&self) -> Vec<KeyRange> {
-        let arcs = self.backup.manifest().sections.iter().map(|section| section.key_range);
-        match &self.of {
-            Origin::Table(_) => arcs.collect(),
-            Origin::Datacenter(datacenter) => arcs.filter(|arc| arc.contains(datacenter.position)).collect(),
-        }
-    }
-
-    /// Puts the cursor before the items of one of the arcs.
-    pub(super) async fn seek(&mut self, arc: KeyRange) -> Result<(), Error> {
-        self.backup.seek_cells(arc).await?;
+    /// Puts the cursor before the items of one of the spans.
+    pub(super) async fn seek(&mut self, span: usize) -> Result<(), Error> {
+        let span = &self.spans[span];
+        self.backup.seek_keys(span.arc, Some(span.keys(self.table))).await?;
         self.parts = self.backup.fork();
+        self.parts.seek_keys(span.arc, Some(span.keys(LEASE_TABLE))).await?;
         if let Origin::Datacenter(Datacenter { range, copy, .. }) = &mut self.of {
             let mut first_pass = self.backup.fork();
             while let Some((key, cell)) = next_within(&mut first_pass, &range.0, &range.1).await? {

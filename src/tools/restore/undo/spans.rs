@@ -1,0 +1,108 @@
+//! What is selected for an undo, and the parts of a backup that can hold it.
+
+use std::collections::BTreeSet;
+
+use quoring_api::{
+    ids::{KeyRange, Position},
+    lease::LEASE_TABLE,
+};
+use quoring_core::shard::{RawKeyRange, consul, import, keys};
+
+use super::item::Namespace;
+use crate::runtime::backup::{Backup, Error};
+
+/// What follows the key of a large Terraform state in the keys of its chunks.
+const TERRAFORM_CHUNKS: &str = "/tfstate.";
+
+/// The rows or keys to restore. Without any name or prefix, those are all.
+#[derive(Default)]
+pub(crate) struct Selection {
+    pub(crate) names: Vec<String>,
+    pub(crate) prefixes: Vec<String>,
+}
+
+impl Selection {
+    pub(crate) fn is_all(&self) -> bool {
+        self.names.is_empty() && self.prefixes.is_empty()
+    }
+
+    pub(crate) fn has_row(&self, row: &str) -> bool {
+        self.is_all()
+            || self.names.iter().any(|name| name == row)
+            || self.prefixes.iter().any(|prefix| row.starts_with(prefix))
+    }
+
+    /// The key of a large Terraform state only lists its chunks, and is useless without them.
+    pub(crate) fn has_consul_key(&self, key: &str) -> bool {
+        let is_state = |state: &str| self.names.iter().any(|name| name.trim_end_matches('/') == state);
+        self.has_row(key) || key.rsplit_once(TERRAFORM_CHUNKS).is_some_and(|(state, _)| is_state(state))
+    }
+}
+
+/// Some rows of one section.
+pub(super) struct Span {
+    pub(super) arc: KeyRange,
+    only_row: Option<(Position, String)>,
+}
+
+impl Span {
+    pub(super) fn keys(&self, table: &str) -> RawKeyRange {
+        match &self.only_row {
+            Some((position, row)) => keys::row(table, *position, row),
+            None => keys::table_in(table, self.arc),
+        }
+    }
+}
+
+/// Returns the table that has a namespace's cells, and disjoint spans with all that are selected.
+pub(super) fn of<'n>(
+    backup: &Backup,
+    namespace: &'n Namespace,
+    selection: &Selection,
+) -> (&'n str, Vec<Span>) {
+    let partitioner = backup.partitioner();
+    let (table, names, prefixes) = match namespace {
+        Namespace::Datacenter(name) => (LEASE_TABLE, vec![consul::row(name)], Vec::new()),
+        Namespace::Table(name) if selection.is_all() => (&**name, Vec::new(), vec![String::new()]),
+        Namespace::Table(name) => (&**name, selection.names.clone(), selection.prefixes.clone()),
+    };
+    let rows: BTreeSet<_> = names.into_iter().map(|row| (partitioner.position(&row), row)).collect();
+    let mut spans = Vec::new();
+    for arc in backup.manifest().sections.iter().map(|section| section.key_range) {
+        let rows: Vec<_> = rows.iter().filter(|(position, _)| arc.contains(*position)).collect();
+        let folders: Vec<_> =
+            prefixes.iter().filter_map(|prefix| partitioner.arc_of_prefix(prefix).intersect(&arc)).collect();
+        match folders[..] {
+            [] if rows.len() <= 1 || backup.are_few_rows(arc, rows.len()) => {
+                spans.extend(rows.into_iter().map(|row| Span { arc, only_row: Some(row.clone()) }));
+            }
+            [arc] if rows.is_empty() => spans.push(Span { arc, only_row: None }),
+            _ => spans.push(Span { arc, only_row: None }),
+        }
+    }
+    (table, spans)
+}
+
+/// Checks all frames that the restore of a selection will read, and visits the keys of its spans.
+pub(crate) async fn verify_selection(
+    backup: &mut Backup,
+    namespace: &Namespace,
+    selection: &Selection,
+    visit: &mut dyn FnMut(&[u8]),
+) -> Result<(), Error> {
+    let (table, spans) = of(backup, namespace, selection);
+    for span in spans {
+        // The table of leases tells which cells are ephemeral.
+        for read in BTreeSet::from([LEASE_TABLE, table]) {
+            backup.seek_keys(span.arc, Some(span.keys(read))).await?;
+            while let Some((key, value)) = backup.next().await? {
+                import::read_cell(backup.partitioner(), &key, &value)
+                    .map_err(|fatal| Error::Damaged(fatal.0))?;
+                if read == table {
+                    visit(&key);
+                }
+            }
+        }
+    }
+    Ok(())
+}
