@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use rocksdb::{
-    BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, Env, LogLevel, statistics::StatsLevel,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, Env, LogLevel,
+    statistics::StatsLevel,
 };
 
 use crate::{codec::keys::LOG_PREFIX_BYTES, error::StoreError, gate::Gate};
@@ -40,7 +41,7 @@ pub struct Options {
     /// Disk space to leave free, as [`Store::available_bytes`](crate::Store::available_bytes) describes.
     /// Default: 1 GiB.
     pub reserve_bytes: u64,
-    /// Number of threads for flushes and compactions. Default: 2.
+    /// Number of threads for flushes and compactions. A nearly full disk gets fewer. Default: 2.
     pub background_jobs: usize,
     /// Is told how long each batch of the log took to be written and synced. Must not block.
     pub on_sync: fn(Duration),
@@ -100,7 +101,7 @@ pub(crate) const CACHE_MIN_BYTES: usize = MIB;
 /// Number of memtables per instance: one being written and one being flushed. They are few and large. Most of
 /// the log's entries are purged before the flush, and the program flushes the data, once for all groups,
 /// before RocksDB would. Many memtables of 2 MiB give up to 5 % more puts, but every read searches them all.
-const MEMTABLES: usize = 2;
+pub(crate) const MEMTABLES: usize = 2;
 /// Minimum size of a memtable, in bytes; with a smaller one RocksDB would flush constantly.
 const MEMTABLE_MIN_BYTES: usize = MIB;
 /// A memtable grows in blocks of its size divided by this, up to the given maximum. RocksDB's default is an
@@ -108,10 +109,8 @@ const MEMTABLE_MIN_BYTES: usize = MIB;
 /// with 2 MiB pages, if the process allows them. Then memtables are traversed with fewer TLB misses.
 const MEMTABLE_PIECES: usize = 6;
 const MEMTABLE_PIECE_BYTES: usize = 8 * MIB;
-/// Number of level 0 files at which writers are slowed down, then stopped. Both are far above the compaction
-/// triggers: a slow compaction costs readers a little, but a slowed writer stalls a runtime thread.
-const L0_SLOWDOWN_FILES: i32 = 48;
-const L0_STOP_FILES: i32 = 96;
+/// Number of level 0 files at which RocksDB blocks its writers. `state/pressure.rs` holds them back earlier.
+pub(crate) const L0_STOP_FILES: i32 = 96;
 /// Maximum size of a compaction in bytes, so that it fits into the reserved disk space. RocksDB's default is
 /// 1.6 GB.
 pub(crate) const COMPACTION_MAX_BYTES: u64 = 512 << 20;
@@ -124,7 +123,7 @@ const FILE_OPENING_THREADS: i32 = 4;
 const LOG_L0_FILES: i32 = 16;
 /// The same for the data. Its files are a fifth of RocksDB's usual size, as each compaction of the logs
 /// flushes one, and each merge of them rewrites the whole level below.
-const DATA_L0_FILES: i32 = 12;
+pub(crate) const DATA_L0_FILES: i32 = 12;
 /// Fraction of deletions in a data file above which it is compacted soon.
 const DELETED_RATIO: f64 = 0.5;
 /// Size of a block of the log, which is read in order.
@@ -181,7 +180,15 @@ pub(crate) fn data(
     opts.set_compression_per_level(&UPPER_LEVELS_PLAIN);
     opts.set_level_zero_file_num_compaction_trigger(DATA_L0_FILES);
     opts.set_bottommost_compression_type(DBCompressionType::Lz4);
-    opts.set_block_based_table_factory(&table(cache, DATA_BLOCK_BYTES));
+    // The further memtable takes only the batches that were under way when the others became full.
+    opts.set_max_write_buffer_number(MEMTABLES as i32 + 1);
+    opts.set_max_subcompactions(u32::try_from(options.background_jobs / 2).unwrap_or(1).max(1));
+    // A terabyte has about 9 GB of indexes and filters. In parts, a miss of the cache reads 4 KiB of them.
+    let mut table = table(cache, DATA_BLOCK_BYTES);
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    table.set_partition_filters(true);
+    table.set_pin_top_level_index_and_filter(true);
+    opts.set_block_based_table_factory(&table);
     // These take effect with `Store::use_blob_files`. A blob is never compressed later, as a table is.
     opts.set_min_blob_size(BLOB_MIN_BYTES);
     opts.set_blob_file_size(BLOB_FILE_BYTES);
@@ -212,6 +219,17 @@ pub(crate) fn fit_to_disk(opts: &mut rocksdb::Options, reserve_bytes: u64, disk_
     opts.set_max_bytes_for_level_base(compaction_bytes / 2);
     opts.set_target_file_size_base(compaction_bytes / 8);
     compaction_bytes / 8
+}
+
+/// Lets only as many compactions run at once as fit into half the free space. The threads belong to the
+/// process, and RocksDB leaves a quarter of the jobs to flushes.
+pub(crate) fn fit_compactions(background_jobs: usize, free_bytes: u64) {
+    let most = background_jobs.saturating_sub((background_jobs / 4).max(1)) as u64;
+    if most > 1
+        && let Ok(mut env) = Env::new()
+    {
+        env.set_low_priority_background_threads((free_bytes / 2 / COMPACTION_MAX_BYTES).clamp(1, most) as i32);
+    }
 }
 
 /// Returns the options that both instances share. `further` has those without a function in the binding, in
@@ -253,7 +271,7 @@ fn base(
     opts.set_write_buffer_size(memtable_bytes);
     opts.set_arena_block_size((memtable_bytes / MEMTABLE_PIECES).min(MEMTABLE_PIECE_BYTES));
     opts.set_max_write_buffer_number(MEMTABLES as i32);
-    opts.set_level_zero_slowdown_writes_trigger(L0_SLOWDOWN_FILES);
+    opts.set_level_zero_slowdown_writes_trigger(L0_STOP_FILES);
     opts.set_level_zero_stop_writes_trigger(L0_STOP_FILES);
     opts.set_soft_pending_compaction_bytes_limit(0);
     opts.set_hard_pending_compaction_bytes_limit(0);

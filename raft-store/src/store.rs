@@ -51,6 +51,7 @@ struct Inner {
     cache: Cache,
     disk_space: DiskSpace,
     presence: Presence,
+    background_jobs: usize,
     forgets_floors: bool,
     on_apply: fn(Duration),
     /// Locked while a group is opened or dropped, so that no half-dropped group is opened.
@@ -94,6 +95,7 @@ impl Store {
             disk_space: DiskSpace::new(options),
             presence: options.dir.as_deref().map(Presence::of).unwrap_or_default(),
             on_apply: options.on_apply,
+            background_jobs: options.background_jobs,
             // Only a stepped store, as in a simulation, can have this bug.
             forgets_floors: options.stepped && options.forgets_floors,
             lifecycle: Mutex::new(()),
@@ -284,11 +286,18 @@ impl Store {
         stats
     }
 
+    /// Returns how far the compactions of the state are behind, from 0 to 1. Above 0, bulk writes should slow
+    /// down, or all groups will soon wait before they apply entries.
+    pub fn compaction_debt(&self) -> f64 {
+        self.inner.data.compaction_debt()
+    }
+
     /// Measures the free space and returns [`Store::available_bytes`]. Until the next call, appends take at
     /// most an eighth of the free space in a second. Blocks.
     pub fn measure_disk_space(&self) -> io::Result<u64> {
         if let Some(free_bytes) = self.inner.disk_space.measure()? {
             self.inner.logs.writer.limit_rate(free_bytes);
+            crate::options::fit_compactions(self.inner.background_jobs, free_bytes);
         }
         Ok(self.available_bytes())
     }

@@ -99,6 +99,9 @@ const LAST_EVENT_TIMEOUT: Duration = Duration::from_millis(100);
 /// Time limit for learning, before the groups start, whether the arguments lead to another cluster.
 const FIRST_FOREIGN_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// RocksDB gets a thread for each core, up to this number.
+const MAX_ROCKSDB_JOBS: usize = 16;
+
 /// The files beside the store that a node replaces or removes. A new directory must have none of them.
 const OWN_FILES: [&str; 11] = [
     "address",
@@ -266,6 +269,7 @@ async fn open_store(config: &config::Node, descriptors: &Descriptors) -> anyhow:
         log_tail_bytes: bytes(memory.queues_bytes - memory.waiting_bytes()),
         queue_bytes: bytes(memory.waiting_bytes()),
         open_files: descriptors.store_files,
+        background_jobs: std::thread::available_parallelism().map_or(1, usize::from).min(MAX_ROCKSDB_JOBS),
         reserve_bytes: memory.disk_reserve_bytes,
         on_sync: |time| latency::SYNC.record(time),
         on_apply: |time| latency::APPLY.record(time),

@@ -43,6 +43,7 @@ use crate::{
         blobs::{known::Blobs, relocation::Room},
         garbage::{Files, Garbage},
         group::{DataGroup, PendingFork, Retired, Space},
+        pressure::Unchecked,
         record::{Applied, encode_record, read_records, read_spaces},
         write_count::WriteCount,
     },
@@ -72,7 +73,8 @@ pub(crate) struct Data {
     pub(super) on_disk_turn: Mutex<()>,
     /// Held while an install creates forks: a parent that forks one of them finds it complete or not at all.
     pub(super) fork_lock: Mutex<()>,
-    gate: Option<Gate>,
+    pub(super) gate: Option<Gate>,
+    pub(super) unchecked: Unchecked,
     pub(super) health: Arc<Health>,
     pub(super) garbage: Garbage,
     /// Whether a view was open at the last [`Data::free_what_views_kept`].
@@ -126,6 +128,7 @@ impl Data {
             on_disk_turn: Mutex::new(()),
             fork_lock: Mutex::new(()),
             gate,
+            unchecked: Unchecked::default(),
             health,
             garbage: Garbage::default(),
             had_views: AtomicBool::new(false),
@@ -190,6 +193,10 @@ impl Data {
     pub(crate) fn holders(&self, space: u64) -> Vec<Arc<DataGroup>> {
         let holds = |group: &&Arc<DataGroup>| group.space().is_ok_and(|held| held.id == space);
         self.groups.read().values().filter(holds).cloned().collect()
+    }
+
+    pub(super) fn applied_bytes(&self) -> u64 {
+        self.counters.apply_bytes.load(Ordering::Relaxed)
     }
 
     /// Writes one batch. The caller holds the group's `commit`.

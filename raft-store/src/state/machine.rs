@@ -1,9 +1,8 @@
 //! The program's state machine, and its adapter to openraft's `RaftStateMachine`.
 //!
 //! `apply` runs on a task of the runtime. It reads through RocksDB's memtables and block cache and writes to
-//! a memtable without a WAL. Both take µs as long as writers do not stall, and the options of the data
-//! instance are chosen for that (`options.rs`). Flushes, and copying, ingesting and deleting snapshots, run
-//! on threads for blocking work.
+//! a memtable without a WAL. Both take µs, because it waits for RocksDB beforehand (`pressure.rs`). Flushes,
+//! and copying, ingesting and deleting snapshots, run on threads for blocking work.
 
 use std::io;
 use std::sync::Arc;
@@ -208,6 +207,9 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
         let mut pending = false;
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
+            if !pending {
+                data.until_writable().await;
+            }
             if applied.last.as_ref().is_some_and(|last| last.index >= entry.log_id.index) {
                 return Err(stop(Fatal(format!(
                     "group {}: entry {} was applied twice",

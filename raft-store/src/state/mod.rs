@@ -11,6 +11,7 @@ mod group;
 pub(crate) mod machine;
 mod on_disk;
 pub(crate) mod ownership;
+mod pressure;
 pub(crate) mod read;
 pub(crate) mod rebuild;
 pub(crate) mod record;

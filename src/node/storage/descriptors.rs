@@ -7,8 +7,9 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// The descriptor limit to request, where the system allows it. It has room for all limits on connections.
-const WANTED: u64 = 65_536;
+/// The descriptor limit to request, where the system allows it. It has room for all limits on connections,
+/// and for the files of two terabytes.
+const WANTED: u64 = 262_144;
 
 /// A node does not start with fewer descriptors.
 const MIN: u64 = 256;
@@ -68,7 +69,7 @@ mod tests {
         assert_eq!(share(MIN - 1), None);
         assert_eq!(share(MIN), Some((32, 96)));
         assert_eq!(share(1024), Some((128, 576)));
-        assert_eq!(share(WANTED), Some((8_192, 40_896)));
+        assert_eq!(share(WANTED), Some((32_768, 163_776)));
         assert!(share(u64::MAX).is_some());
     }
 }
