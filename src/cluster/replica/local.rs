@@ -34,6 +34,7 @@ use tokio::{
 };
 
 use super::{
+    bulk::BULK_FROM_BYTES,
     codec::encode,
     disk_waits, list_views,
     metered::{MeteredView, Metering},
@@ -91,6 +92,13 @@ pub async fn write(
     waiting::check_serves(&group, epoch)?;
     group.sampler().note_write(group.any_shard().partitioner, &command);
     let foreign_since = foreign_api_since(&command);
+    let mut admitted = None;
+    // A step of a transaction does not wait, because its rows in other shards are locked meanwhile.
+    if command.len() >= BULK_FROM_BYTES && !is_step(&command) {
+        trace::enter(Phase::Queue);
+        admitted = Some(Box::pin(group.admit_bulk(command.len(), deadline)).await?);
+        waiting::check_serves(&group, epoch)?;
+    }
     // A value crosses before its write claims any row, so the write then has its turn as a small one does.
     // The step of a transaction must not be passed: a leader that settles the transaction would abort it.
     if command.len() >= AHEAD_FROM_BYTES && (is_command(&command) || foreign_since.is_some()) {
@@ -117,9 +125,10 @@ pub async fn write(
         None => {
             let propose = || propose(&group, command.clone(), deadline);
             // Boxed, so that the futures of writes that meet no transaction stay small.
-            Box::pin(waiting::write((&group, epoch), &command, deadline, propose)).await?
+            Box::pin(waiting::write((&group, epoch), &command, deadline, admitted.take(), propose)).await?
         }
     };
+    drop(admitted);
     group.holds().pass(deadline).await;
     if is_wrong_shard(&reply) { Err(Error::WrongShard { epoch }) } else { Ok(reply) }
 }

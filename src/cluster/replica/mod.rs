@@ -4,6 +4,7 @@
 //! [`Group`], which has what all groups can do. The machines only connect the pure ones of `quoring_core` to
 //! the store.
 
+mod bulk;
 mod codec;
 pub(crate) mod coordinator;
 mod disk_waits;

@@ -21,6 +21,7 @@ use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    bulk::{Admitted, NodePace, Window},
     gate,
     holds::Holds,
     locks::Locks,
@@ -61,6 +62,7 @@ pub struct LocalShards {
     /// Cancelled once no query may wait for changes any longer, because the node stops.
     pub(crate) stopping: CancellationToken,
     pub(super) row_memory: MemoryBudget,
+    bulk_pace: Arc<NodePace>,
 }
 
 impl LocalShards {
@@ -87,6 +89,7 @@ impl Default for LocalShards {
             forked: Arc::default(),
             stopping: CancellationToken::new(),
             row_memory,
+            bulk_pace: Arc::default(),
         }
     }
 }
@@ -122,17 +125,34 @@ pub(crate) struct ShardPart {
     /// Held during a search for the middle of its data.
     searching: Mutex<()>,
     wanted_split: Mutex<Option<WantedSplit>>,
+    /// The middle of the data, as it was last found.
+    last_middle: Mutex<Option<Position>>,
     pins: Arc<Pins<Pin>>,
     pub(crate) holds: Arc<Holds>,
     watched_tables: WatchedTables,
     sampler: Sampler,
+    bulk_window: Window,
+    bulk_pace: Arc<NodePace>,
 }
 
 impl ShardPart {
     pub(crate) fn new(host: &Host, shard: AnyShard, holds: Arc<Holds>) -> Self {
         let pins = LocalShards::of(host).pins.clone();
-        let (size, searching, wanted_split, watched_tables, sampler) = Default::default();
-        Self { shard, size, searching, wanted_split, pins, holds, watched_tables, sampler }
+        let (size, searching, wanted_split, watched_tables, sampler, bulk_window) = Default::default();
+        let bulk_pace = LocalShards::of(host).bulk_pace.clone();
+        Self {
+            shard,
+            size,
+            searching,
+            wanted_split,
+            last_middle: Mutex::default(),
+            pins,
+            holds,
+            watched_tables,
+            sampler,
+            bulk_window,
+            bulk_pace,
+        }
     }
 }
 
@@ -237,6 +257,16 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
     pub fn key_range(&self) -> Result<Option<KeyRange>, Error> {
         let view = self.view()?;
         shard::key_range(&view, self.any_shard()).map_err(unavailable)
+    }
+
+    /// Waits until a large write may go on.
+    pub(super) async fn admit_bulk(&self, bytes: usize, deadline: Instant) -> Result<Admitted<'_>, Error> {
+        let pace = async { self.part().bulk_pace.wait(bytes, self.compaction_debt()).await };
+        self.part().bulk_window.enter(bytes, pace, deadline).await
+    }
+
+    pub(crate) fn last_middle(&self) -> &Mutex<Option<Position>> {
+        &self.part().last_middle
     }
 
     pub(crate) fn wanted_split(&self) -> &Mutex<Option<WantedSplit>> {

@@ -71,6 +71,7 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
     (group, epoch): (&ShardReplica, Epoch),
     proposal: &[u8],
     deadline: Instant,
+    mut admitted: Option<super::bulk::Admitted<'_>>,
     propose: impl Fn() -> F,
 ) -> Result<Bytes, Error> {
     let arrived = Instant::now();
@@ -138,6 +139,8 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
         if Instant::now() >= until {
             return if kind == ClaimKind::Locks { Ok(encode(&Reply::Locked)) } else { Err(stayed_busy()) };
         }
+        // Large writes to other rows must not wait for this lock.
+        drop(admitted.take());
         wait.get_or_insert_with(Wait::begin);
     }
 }

@@ -82,6 +82,8 @@ pub struct Group {
     pub(super) backlog_limit: AtomicU64,
     /// A purge has passed the slowest member, so no long log helps that member.
     pub(super) has_outrun_member: AtomicBool,
+    /// The largest size of the state since its log became long. That log serves both halves of a split.
+    pub(super) peak_state_bytes: AtomicU64,
     /// Held while this replica answers a vote request, and while it checks that it has not voted and starts
     /// its own election. Otherwise it could depose the candidate that it has just helped to elect.
     pub(super) vote_lock: tokio::sync::Mutex<()>,
@@ -211,6 +213,7 @@ impl Group {
             catch_up_to: Mutex::default(),
             backlog_limit: AtomicU64::new(u64::MAX),
             has_outrun_member: AtomicBool::new(false),
+            peak_state_bytes: AtomicU64::new(0),
             vote_lock: tokio::sync::Mutex::default(),
             transfer_term: AtomicU64::new(0),
             proposed_voters: Mutex::default(),
@@ -471,6 +474,11 @@ impl Group {
     /// Returns how far the slowest snapshot that this replica sends is, if it sends any.
     pub(crate) fn snapshot_sent_bytes(&self) -> Option<u64> {
         self.signals.retention.sent_bytes()
+    }
+
+    /// See [`Store::compaction_debt`].
+    pub(crate) fn compaction_debt(&self) -> f64 {
+        self.store.compaction_debt()
     }
 
     /// See [`Rules::state_bytes`].
