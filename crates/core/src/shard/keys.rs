@@ -307,6 +307,11 @@ impl NameIndex {
         (self.place(from), self.place(to))
     }
 
+    /// Returns the range of the entries of one row: `[from, to)`.
+    pub(super) fn entries_of_row(self, table: &str, row: &str) -> (Vec<u8>, Vec<u8>) {
+        (self.entry(table, row, ""), self.place(names_after_row(GroupId(0), table, row)))
+    }
+
     /// Returns the range of all entries: `[from, to)`.
     pub(super) fn entries(self) -> (Vec<u8>, Vec<u8>) {
         match self {

@@ -49,7 +49,7 @@ use super::{
     time::TICK_MS,
     txn::{self, TxnEvent},
     usage,
-    view::{Fatal, Overlay, State, View, Writes},
+    view::{Fatal, Overlay, State, View, Writes, try_scan},
 };
 
 /// The most expired cells that one [`maintain`] removes: a few ms of work for each replica.
@@ -302,7 +302,7 @@ enum Rejection {
 
 /// The findings of the check of one operation, before its write changes anything.
 struct Checked {
-    /// The encoded cell, live or expired, if it was read.
+    /// The encoded cell, live or expired, if it was read. For a delete, it may lack its value.
     cell: Option<Option<Bytes>>,
     /// The result of a `Get`.
     got: Option<quoring_api::command::Cell>,
@@ -480,7 +480,9 @@ impl<S: State + ?Sized> Apply<'_, S> {
             | Action::Put { column, .. }
             | Action::Delete { column }
             | Action::Touch { column, .. } => {
-                let cell = self.state.get(&keys::cell(table, position, row, column.as_ref()))?;
+                let key = keys::cell(table, position, row, column.as_ref());
+                let is_delete = matches!(op.action, Action::Delete { .. });
+                let cell = if is_delete { self.header_of(&key)? } else { self.state.get(&key)? };
                 let current = match &cell {
                     Some(bytes) => {
                         let (header, _) = cell::read(bytes)?;
@@ -570,7 +572,7 @@ impl<S: State + ?Sized> Apply<'_, S> {
         key: Vec<u8>,
         known: Option<Option<Bytes>>,
     ) -> Result<u64, Fatal> {
-        let Some(old) = self.find(&key, known)? else { return Ok(0) };
+        let Some(old) = known.map_or_else(|| self.header_of(&key), Ok)? else { return Ok(0) };
         let (header, _) = cell::read(&old)?;
         self.remove_expiry(position, &key, &old)?;
         self.cells().remove(key)?;
@@ -620,16 +622,30 @@ impl<S: State + ?Sized> Apply<'_, S> {
         row: &str,
         mut visit: impl FnMut(&[u8], &Header<'_>) -> ControlFlow<()>,
     ) -> Result<(), Fatal> {
-        let (from, to) = keys::row(table, position, row);
-        let mut outcome = Ok(());
-        self.state.scan(&from, &to, &mut |key, bytes| match cell::read(bytes) {
-            Ok((header, _)) => visit(key, &header),
-            Err(fatal) => {
-                outcome = Err(fatal);
-                ControlFlow::Break(())
-            }
-        })?;
-        outcome
+        let cells = keys::row(table, position, row);
+        let is_indexed = self.has_header_in_index(&cells.0);
+        let (from, to) = if is_indexed {
+            self.meta.name_index(self.group).entries_of_row(table, row)
+        } else {
+            cells.clone()
+        };
+        try_scan(self.state, (&from, &to), false, |key, bytes| {
+            // Both kinds of keys end with the column.
+            Ok(visit(&[&cells.0, &key[from.len()..]].concat(), &cell::read(bytes)?.0))
+        })
+    }
+
+    fn has_header_in_index(&self, key: &[u8]) -> bool {
+        self.meta.has_whole_index() && !keys::is_of_leases(key)
+    }
+
+    /// Returns an encoded cell that may lack its value. An entry of the name index equals the cell's header,
+    /// so a replica of an older release, which reads the cell, gets the same result.
+    fn header_of(&self, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
+        match self.has_header_in_index(key) {
+            true => self.state.get(&self.meta.name_index(self.group).entry_of_cell(key)?),
+            false => self.state.get(key),
+        }
     }
 
     fn find(&self, key: &[u8], known: Option<Option<Bytes>>) -> Result<Option<Bytes>, Fatal> {
