@@ -231,12 +231,12 @@ impl Context {
         });
         Self(Arc::new(Gateway {
             inspection,
+            accounts: Accounts::new(&backend),
             backend,
             node,
             prometheus,
             audit,
             observer: Arc::new(observer),
-            accounts: Accounts::default(),
             requests: Arc::new(Semaphore::new(MAX_REQUESTS_IN_FLIGHT)),
             http2_requests: AddressLimit::new(MAX_HTTP2_REQUESTS),
             upgrades: AddressLimit::new(MAX_UPGRADES),

@@ -232,6 +232,10 @@ impl Router {
         &self.0.tasks
     }
 
+    pub(crate) fn store(&self) -> &raft_store::Store {
+        self.0.host.store()
+    }
+
     /// Returns the connections to other nodes.
     pub(crate) fn links(&self) -> &Arc<Links> {
         &self.0.links

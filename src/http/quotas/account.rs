@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     rate::Rates,
+    saved::SavedUsage,
     stored::{Grant, Meter},
 };
 use crate::{
@@ -36,8 +37,10 @@ use crate::{
 };
 
 /// The accounts of a node; at most one for each token in the map.
-#[derive(Default)]
-pub(crate) struct Accounts(RwLock<HashMap<TokenId, Arc<Account>>>);
+pub(crate) struct Accounts {
+    by_token: RwLock<HashMap<TokenId, Arc<Account>>>,
+    saved: Arc<SavedUsage>,
+}
 
 /// The account of a token. It begins anew when the token's limits or rights change.
 pub(crate) struct Account {
@@ -48,6 +51,13 @@ pub(crate) struct Account {
 }
 
 impl Accounts {
+    pub(crate) fn new(backend: &Backend) -> Self {
+        Self {
+            by_token: RwLock::default(),
+            saved: backend.router().map(SavedUsage::load).unwrap_or_default().into(),
+        }
+    }
+
     /// Returns the account of a caller that has limits.
     pub(crate) fn of(&self, caller: &Caller, backend: &Backend) -> Option<Arc<Account>> {
         let token = caller.token().filter(|token| !token.limits.is_empty())?;
@@ -56,24 +66,25 @@ impl Accounts {
             let is_current = account.token.limits == token.limits && account.token.rights == token.rights;
             is_current.then(|| Arc::clone(account))
         };
-        if let Some(account) = find(&self.0.read()) {
+        if let Some(account) = find(&self.by_token.read()) {
             return Some(account);
         }
-        let mut accounts = self.0.write();
+        let mut accounts = self.by_token.write();
         if let Some(map) = backend.map() {
             let id_of = |name: &str| map.auth.tokens.get(name).map(|token| token.id);
             accounts.retain(|id, account| id_of(&account.token.name) == Some(*id));
         }
-        let account = find(&accounts).unwrap_or_else(|| Arc::new(Account::new(token)));
+        let account = find(&accounts).unwrap_or_else(|| Arc::new(Account::new(token, &self.saved)));
         accounts.insert(token.id, Arc::clone(&account));
         Some(account)
     }
 }
 
 impl Account {
-    fn new(token: &Arc<Token>) -> Self {
+    fn new(token: &Arc<Token>, saved: &Arc<SavedUsage>) -> Self {
         let limits = &token.limits;
-        let meter = |table: &str, bytes| Meter::new(vec![RowSet::all(Names::One(table.into()))], bytes);
+        let meter =
+            |table: &str, bytes| Meter::new(vec![RowSet::all(Names::One(table.into()))], bytes, saved);
         Self {
             token: Arc::clone(token),
             rates: Mutex::new(Rates::new(
@@ -81,7 +92,7 @@ impl Account {
                 limits.bytes_per_second,
                 Instant::now(),
             )),
-            total: limits.stored_bytes.map(|bytes| Meter::new(token.rights.writable_rows(), bytes)),
+            total: limits.stored_bytes.map(|bytes| Meter::new(token.rights.writable_rows(), bytes, saved)),
             tables: limits
                 .tables
                 .iter()
@@ -255,7 +266,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stream_keeps_to_the_rate() {
         let limits = Limits { bytes_per_second: NonZeroU64::new(4), ..Limits::default() };
-        let account = Arc::new(Account::new(&Arc::new(Token { limits, ..sample::token() })));
+        let account = Arc::new(Account::new(&Arc::new(Token { limits, ..sample::token() }), &Arc::default()));
         let began = Instant::now();
         let paced = account.pace(stream::iter(["abcdefghij", "kl"].map(Bytes::from)));
         let sent: Vec<_> = paced.map(|slice| (began.elapsed().as_millis(), slice)).collect().await;

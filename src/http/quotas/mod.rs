@@ -5,4 +5,5 @@
 
 pub(super) mod account;
 mod rate;
+mod saved;
 mod stored;

@@ -12,6 +12,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout_at},
 };
 
+use super::saved::SavedUsage;
 use crate::{
     cluster::router::across::usage::{Count, count},
     http::backend::Backend,
@@ -31,7 +32,11 @@ const MIN_COUNT_TTL: Duration = Duration::from_secs(1);
 /// A write waits for a count only if that begins within this time.
 const MAX_AWAITED_PAUSE: Duration = Duration::from_millis(250);
 
+/// Between counts, the usage is saved whenever it has grown by the limit divided by this.
+const USAGE_SAVE_DIVISOR: u64 = 100;
+
 pub(super) struct Meter {
+    saved: Arc<SavedUsage>,
     rows: Vec<RowSet>,
     limit_bytes: u64,
     state: Mutex<State>,
@@ -41,6 +46,7 @@ pub(super) struct Meter {
 #[derive(Default)]
 struct State {
     counted_bytes: u64,
+    saved_bytes: u64,
     /// Granted to writes that have ended since the last count began.
     written_bytes: u64,
     /// Granted to writes that have not ended.
@@ -64,8 +70,18 @@ pub(super) struct Grant<'a> {
 }
 
 impl Meter {
-    pub(super) fn new(rows: Vec<RowSet>, limit_bytes: u64) -> Arc<Self> {
-        Arc::new(Self { rows, limit_bytes, state: Mutex::default(), counted: Notify::new() })
+    pub(super) fn new(rows: Vec<RowSet>, limit_bytes: u64, saved: &Arc<SavedUsage>) -> Arc<Self> {
+        let saved_bytes = saved.get(&rows);
+        let state = Mutex::new(State { counted_bytes: saved_bytes, saved_bytes, ..State::default() });
+        Arc::new(Self { saved: saved.clone(), rows, limit_bytes, state, counted: Notify::new() })
+    }
+
+    fn save(&self, state: &mut State, tolerance_bytes: u64) {
+        let bytes = state.counted_bytes + state.written_bytes;
+        if bytes.abs_diff(state.saved_bytes) > tolerance_bytes {
+            state.saved_bytes = bytes;
+            self.saved.set(&self.rows, bytes);
+        }
     }
 
     /// Prepares for a write of `bytes`: starts a count if one is due, and waits for it if it matters. No
@@ -121,6 +137,7 @@ impl Meter {
         state.counted_bytes = bytes;
         state.written_bytes -= written_bytes;
         (state.last, state.next) = (Some(Timing { began, ended: Instant::now(), pause }), None);
+        self.save(&mut state, 0);
         self.counted.notify_waiters();
     }
 
@@ -146,6 +163,7 @@ impl Drop for Grant<'_> {
         let mut state = self.meter.state.lock();
         state.in_flight_bytes -= self.bytes;
         state.written_bytes += self.bytes;
+        self.meter.save(&mut state, self.meter.limit_bytes / USAGE_SAVE_DIVISOR);
     }
 }
 
@@ -156,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_count_replaces_only_what_it_has_seen() {
-        let meter = Meter::new(Vec::new(), 100);
+        let meter = Meter::new(Vec::new(), 100, &Arc::default());
         let room = || {
             let grant = meter.grant(u64::MAX);
             let bytes = grant.bytes;
@@ -171,5 +189,6 @@ mod tests {
         let error = Some(Error::Unavailable(String::new()));
         meter.record(&Count { bytes: 0, cost: 0, error }, Instant::now(), 20);
         assert_eq!(room(), 65);
+        assert_eq!(Meter::new(Vec::new(), 200, &meter.saved).grant(u64::MAX).bytes, 175);
     }
 }
