@@ -12,8 +12,9 @@ use super::{
     duplicates::Duplicates,
     fault_kinds::{FAULTS, Fault},
     faults::Faults,
+    increments::Increments,
     merger::{Merger, nothing_is_left},
-    rng,
+    preparer, rng,
     row_writers::RowWriters,
     transactions::{self, Load, Transactions, leftovers::shards_are_at_rest},
     verifier::Verifier,
@@ -79,6 +80,8 @@ pub(crate) struct Plan {
     pub(crate) has_keyspaces: bool,
     /// Whether shards keep hardly any idempotency records, while writes are repeated late.
     pub(crate) has_duplicates: bool,
+    pub(crate) prepares_splits: bool,
+    pub(crate) takes_increments: bool,
 }
 
 impl Default for Plan {
@@ -102,6 +105,8 @@ impl Default for Plan {
             watches: watches::Load::LIGHT,
             has_keyspaces: false,
             has_duplicates: false,
+            prepares_splits: false,
+            takes_increments: false,
         }
     }
 }
@@ -123,6 +128,8 @@ pub(crate) struct Report {
     /// The same for watches and locks.
     pub(crate) watches: String,
     pub(crate) keyspaces: Option<Cases>,
+    pub(crate) prepared_shards: usize,
+    pub(crate) increments: usize,
 }
 
 impl fmt::Display for Report {
@@ -139,11 +146,14 @@ impl fmt::Display for Report {
             transactions,
             watches,
             keyspaces,
+            prepared_shards,
+            increments,
         } = self;
         write!(
             f,
             "{simulated_ms} ms, {answers} answers, {entries} entries, {leaderships} leaderships, {shards} shards, "
         )?;
+        write!(f, "{prepared_shards} of them prepared, {increments} increments, ")?;
         write!(f, "epoch {epoch}, {merged} of {frozen} merges, {tally:?}, {transactions}, {watches}")?;
         keyspaces.iter().try_for_each(|cases| write!(f, ", {cases:?}"))
     }
@@ -190,12 +200,16 @@ pub(crate) fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, 
     let mut faults = Faults::new(seed, plan.faults.clone());
     let mut verifier = plan.verifies.then(Verifier::default);
     let mut merger = plan.merges.then(|| Merger::new(seed, plan.thaws_early));
+    let mut preparer = plan.prepares_splits.then(|| rng(seed, "preparer", 0));
+    let mut increments = plan.takes_increments.then(Increments::new);
     let calm = world.now + plan.faults_ms;
     while world.now < calm {
         world.tick()?;
         faults.step(world)?;
         damage.iter_mut().try_for_each(|damage| damage.step(world))?;
         duplicates.iter_mut().for_each(|duplicates| duplicates.step(world));
+        preparer.iter_mut().for_each(|rng| preparer::step(world, rng));
+        increments.iter_mut().for_each(|increments| increments.step(world));
         merger.iter_mut().for_each(|merger| merger.step(world, &mut faults));
         verifier.iter_mut().try_for_each(|verifier| verifier.step(world))?;
         clients.step(world)?;
@@ -262,9 +276,12 @@ pub(crate) fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, 
     world.until("the shards come to rest", ANSWER_MS, |_| Ok(()), shards_are_at_rest)?;
     world.until("the replicas agree", ANSWER_MS, |_| Ok(()), World::replicas_agree)?;
     verifier.map(|verifier| verifier.finish(world)).transpose()?;
+    let increments = increments.map_or(Ok(0), |increments| increments.finish(world))?;
     world.check_invariants()?;
     clients.judge()?;
     Ok(Report {
+        prepared_shards: preparer.map_or(0, |_| preparer::prepared_shards(world)),
+        increments,
         simulated_ms: world.now,
         answers: clients.completed() + owners.completed(),
         entries: world.invariants.entries(),

@@ -191,6 +191,29 @@ fn transactions_under_faults() {
 }
 
 #[test]
+fn prepared_splits_and_incremental_backups() {
+    let plan = |seed: u64| Plan {
+        spec: Spec { workers: 4, spares: 1, shards: 2, ..Spec::default() },
+        // Hardly any backup would get its cut while nodes are down all the time.
+        faults: match seed % 2 {
+            0 => fault_kinds::with_changes(),
+            _ => vec![Fault::CompactLogs, Fault::Drain, Fault::Join, Fault::QuickRestart, Fault::Reset],
+        },
+        faults_ms: 12_000,
+        clients: 2,
+        keys: 24,
+        verifies: true,
+        has_keyspaces: seed % 4 == 3,
+        prepares_splits: true,
+        takes_increments: true,
+        ..Plan::default()
+    };
+    let reports = reports(PlanName::PreparedSplits, "prepared_splits_and_incremental_backups", plan);
+    let is_telling = |it: &Report| it.prepared_shards > 0 && it.increments > 2 && it.tally.snapshots > 0;
+    assert!(!are_representative() || reports.iter().any(is_telling), "{reports:?}");
+}
+
+#[test]
 fn late_duplicates_with_tiny_record_limits() {
     let plan = |seed: u64| Plan {
         spec: Spec { shards: 3, ..Spec::random(seed) },

@@ -31,6 +31,7 @@ pub(crate) enum PlanName {
     RecoveredKeyspaces,
     Duplicates,
     StaleCopies,
+    PreparedSplits,
 }
 
 /// Seeds that once failed: the plan, the seed, and the bug. Add the seed here when you fix what it found.

@@ -43,7 +43,6 @@ use crate::{
         blobs::{known::Blobs, relocation::Room},
         garbage::{Files, Garbage},
         group::{DataGroup, PendingFork, Retired, Space},
-        pressure::Unchecked,
         record::{Applied, encode_record, read_records, read_spaces},
         write_count::WriteCount,
     },
@@ -74,7 +73,8 @@ pub(crate) struct Data {
     /// Held while an install creates forks: a parent that forks one of them finds it complete or not at all.
     pub(super) fork_lock: Mutex<()>,
     pub(super) gate: Option<Gate>,
-    pub(super) unchecked: Unchecked,
+    /// The number of applied bytes up to which no stall is near (`pressure.rs`).
+    pub(super) unchecked_bytes: AtomicU64,
     pub(super) health: Arc<Health>,
     pub(super) garbage: Garbage,
     /// Whether a view was open at the last [`Data::free_what_views_kept`].
@@ -128,7 +128,7 @@ impl Data {
             on_disk_turn: Mutex::new(()),
             fork_lock: Mutex::new(()),
             gate,
-            unchecked: Unchecked::default(),
+            unchecked_bytes: AtomicU64::new(0),
             health,
             garbage: Garbage::default(),
             had_views: AtomicBool::new(false),
@@ -545,6 +545,24 @@ mod tests {
     fn write_record(data: &Data, group: &DataGroup, space: &Arc<Space>) {
         write(data, DataKey::Record(group.id), &encode_record(space.id, &Applied::default()));
         group.publish(Applied::default(), space.clone());
+    }
+
+    #[tokio::test]
+    async fn debt_rises_before_writers_wait_and_they_wait_without_blocking() {
+        use futures_util::FutureExt as _;
+        let dir = TempDir::new().unwrap();
+        let data = open(dir.path());
+        data.db.set_options(&[("disable_auto_compactions", "true")]).unwrap();
+        let mut debts = Vec::new();
+        while data.until_writable().now_or_never().is_some() {
+            assert!(debts.len() < options::L0_STOP_FILES as usize);
+            write(&data, DataKey::Cell(0, b"key"), &vec![0; 128 << 10]);
+            data.flush().unwrap();
+            debts.push(data.compaction_debt());
+        }
+        assert_eq!([debts[20], debts[43], debts[70]], [0.0, 0.5, 1.0]);
+        data.db.set_options(&[("disable_auto_compactions", "false")]).unwrap();
+        data.until_writable().await;
     }
 
     /// Two groups share a space, as a split leaves them. Both install a snapshot; the flush of the second

@@ -43,7 +43,7 @@ async fn write(node: Http, name: &str, mib: usize) {
 }
 
 /// Returns the number of snapshots that a node has received since its start.
-async fn snapshots(node: &Node) -> u64 {
+pub(super) async fn snapshots(node: &Node) -> u64 {
     metric(node, "quoring_store_snapshots_installed_total").await
 }
 

@@ -16,6 +16,7 @@ mod graceful;
 mod idempotency;
 mod idle;
 mod kill;
+mod large_shards;
 mod lease_outage;
 mod log;
 mod log_compaction;

@@ -7,6 +7,7 @@ use quoring::cluster::replica::ShardReplica;
 use quoring_api::ids::KeyRange;
 use quoring_core::shard::{
     cell, etcd, intent, keys,
+    names::preparation,
     ranges::range_intents,
     view::{Fatal, View},
 };
@@ -36,16 +37,17 @@ fn is_at_rest(replica: &ShardReplica, key_range: KeyRange) -> Result<(), Fatal> 
     if !locks.is_empty() || !ranges.is_empty() || !records.is_empty() {
         return Err(Fatal(format!("{locks:?}, {ranges:?} and the records of {records:?} are left")));
     }
+    let (from, to) = preparation::own_entries(&view, replica.any_shard())?;
     let mut wanted = BTreeMap::new();
     for (key, value) in pairs(&view, &[], keys::DATA_END)? {
         let Ok(name) = keys::read_cell(&key) else { continue };
         // The index has only the head of a keyspace.
         if key_range.contains(name.position) && (etcd::keyspace_of(&key).is_none() || name.column == "M") {
             let header_bytes = value.len() - cell::read(&value)?.1.len();
-            wanted.insert(keys::name_of_cell(shard.group, &key)?, value[..header_bytes].to_vec());
+            let entry = [&from, &keys::name_of_cell(shard.group, &key)?[from.len()..]].concat();
+            wanted.insert(entry, value[..header_bytes].to_vec());
         }
     }
-    let (from, to) = keys::names(shard.group);
     let entries = pairs(&view, &from, &to)?;
     match entries.keys().chain(wanted.keys()).find(|key| entries.get(*key) != wanted.get(*key)) {
         Some(key) => {
