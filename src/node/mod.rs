@@ -5,6 +5,7 @@ mod auth;
 mod background;
 pub mod backup;
 mod certificates;
+mod comparisons;
 mod coordinator;
 mod dispatch;
 mod events;

@@ -15,7 +15,7 @@ use quoring_core::config::Address;
 use tokio::time::Instant;
 
 use super::{
-    backup::comparisons::Comparisons,
+    comparisons::Comparisons,
     events::list::EventList,
     forwarded::ForwardedRequests,
     identity::{self, Member},

@@ -3,7 +3,6 @@
 //! Not here: the format and the sinks ([`crate::runtime::backup`]).
 
 mod comparers;
-pub(super) mod comparisons;
 mod copy;
 pub mod cut;
 pub(super) mod destinations;

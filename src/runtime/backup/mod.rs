@@ -6,8 +6,6 @@
 //! Not here: how the shards agree on a moment, and how a cluster takes the data back.
 
 pub(crate) mod comparison;
-#[cfg(test)]
-mod comparison_tests;
 mod error;
 mod frame;
 mod frame_index;

@@ -28,8 +28,8 @@ use crate::{
     },
 };
 
-/// The most jobs that compare one shard at once.
-const MAX_COMPARISONS_OF_SHARD: usize = 2;
+/// The most jobs that compare one shard at once: all manual backups, and a scheduled one.
+const MAX_COMPARISONS_OF_SHARD: usize = 5;
 
 enum Stage {
     New,
@@ -37,22 +37,22 @@ enum Stage {
     Ended(Option<Arc<Changes>>),
 }
 
-pub(in crate::node) struct Comparisons {
+pub(super) struct Comparisons {
     /// The node's directory. A node in memory keeps no inventories.
-    pub(in crate::node) dir: Option<PathBuf>,
+    pub(super) dir: Option<PathBuf>,
     stages: Arc<Pins<Arc<Mutex<Stage>>>>,
 }
 
 impl Comparisons {
-    pub(in crate::node) fn new(dir: Option<PathBuf>) -> Self {
+    pub(super) fn new(dir: Option<PathBuf>) -> Self {
         Self { dir, stages: Pins::new() }
     }
 
-    pub(in crate::node) fn renew(&self, pin: PinId) {
+    pub(super) fn renew(&self, pin: PinId) {
         self.stages.renew(pin);
     }
 
-    pub(in crate::node) fn release(&self, pin: PinId) {
+    pub(super) fn release(&self, pin: PinId) {
         self.stages.release(pin);
     }
 

@@ -182,3 +182,6 @@ impl Changes {
         Ok(pairs)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -16,7 +16,8 @@ use quoring_core::{
     shard::{AnyShard, Effect, intent::Intent, keys, machine::CommandRun, view::Overlay},
 };
 
-use super::{comparison::Comparison, inventories::Inventories, *};
+use super::Comparison;
+use crate::runtime::backup::{inventories::Inventories, *};
 
 const PARTITIONER: AnyPartitioner = AnyPartitioner::Xxh3;
 const ROW: &str = "[a-h]";
