@@ -124,8 +124,6 @@ const LOG_L0_FILES: i32 = 16;
 /// The same for the data. Its files are a fifth of RocksDB's usual size, as each compaction of the logs
 /// flushes one, and each merge of them rewrites the whole level below.
 pub(crate) const DATA_L0_FILES: i32 = 12;
-/// Fraction of deletions in a data file above which it is compacted soon.
-const DELETED_RATIO: f64 = 0.5;
 /// Size of a block of the log, which is read in order.
 const LOG_BLOCK_BYTES: usize = 16 * KIB;
 /// Size of a block of the data. A read of one small value that is not cached copies, checks and decompresses
@@ -197,10 +195,6 @@ pub(crate) fn data(
     // Counters only: they show how well caches and memtables serve reads.
     opts.enable_statistics();
     opts.set_statistics_level(StatsLevel::ExceptHistogramOrTimers);
-    // Deleted cells slow down every scan that passes them, so files full of them are compacted soon. A long
-    // run of them is no reason here: the keys of `Txn::discard` put one into every new file, and `garbage.rs`
-    // finds the runs that matter.
-    opts.add_compact_on_deletion_collector_factory(0, 0, DELETED_RATIO);
     // Reads check the memtable before any file, and most keys of a large store are not in it.
     opts.set_memtable_prefix_bloom_ratio(0.02);
     opts.set_memtable_whole_key_filtering(true);

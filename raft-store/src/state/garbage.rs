@@ -1,7 +1,8 @@
 //! Finds the deleted cells that are worth a compaction, and compacts them.
 //!
-//! RocksDB compacts when data arrives, and by the number of deletions in a file. So a few large values that
-//! were deleted stay on an idle disk, and deletions in a memtable slow down every scan that passes them.
+//! RocksDB compacts when data arrives. So deleted values stay on an idle disk, and deletions slow down every
+//! scan that passes them. Its trigger by a file's share of deletions stays off: a small file of scattered
+//! deletions overlaps the whole store, and would have all of it rewritten.
 //!
 //! Writes note a sample of the keys that they delete, and scans the places where they gave up. A *run* leads
 //! from such a key to the next live one, so all that the files hold in it is dead. Two rules keep the cost of
