@@ -404,6 +404,14 @@ impl Participants for Link {
         Ok((response.result, covered))
     }
 
+    fn has_journals(&self) -> bool {
+        match self {
+            Link::Router(router) => router.has_journals(),
+            #[cfg(test)]
+            Link::Model(_) => false,
+        }
+    }
+
     fn transactions(&self) -> &Transactions {
         delegate!(self, backend => backend.transactions())
     }

@@ -129,6 +129,12 @@ impl WithoutLeases for AnyResult {
             strip_results(&mut read.0.evaluated.results);
             strip_ranges(&mut read.1);
         }
+        if let Self::Added(AddedResult::Read(answer)) = &mut self
+            && let quoring_core::shard::reads::Answer::Read(evaluated, found, _) = &mut **answer
+        {
+            strip_results(&mut evaluated.results);
+            strip_ranges(found);
+        }
         if let Self::Released(result) = self { Self::Released(result.without_leases()) } else { self }
     }
 }

@@ -17,7 +17,7 @@ use quoring_api::{
 };
 use quoring_core::{
     additions::{
-        AddedQuery, AnyCommand, AnyProposal,
+        AddedProposal, AddedQuery, AnyCommand, AnyProposal,
         Extended::{Added, Released},
     },
     auth::Change,
@@ -38,8 +38,10 @@ pub(super) fn admit_proposal(
     active: ClusterVersion,
 ) -> Result<AnyProposal<&str, &[u8]>, Error> {
     let (proposal, birth) = decode_born(proposal).map_err(undecodable)?;
-    // A gateway passes a birth on only if it knows of the version, so it may try again.
-    if birth.is_some() && active < ClusterVersion::BIRTHS {
+    // A gateway sends these only if it knows of the version, so it may try again.
+    if (birth.is_some() && active < ClusterVersion::BIRTHS)
+        || (matches!(proposal, Added(AddedProposal::PrepareRead(..))) && active < ClusterVersion::JOURNALS)
+    {
         return Err(Error::Unavailable("the leader has not learnt of the new cluster version yet".into()));
     }
     let since = match &proposal {

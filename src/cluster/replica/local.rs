@@ -25,6 +25,7 @@ use quoring_core::{
     shard::{
         self,
         etcd::{self, Question},
+        reads,
         view::View,
     },
 };
@@ -316,6 +317,8 @@ pub(crate) async fn answer(
         Consistency::Linearizable => group.stamp().unwrap_or(Timestamp(u64::MAX)),
         Consistency::Stale => Timestamp(0),
     };
+    let journal = &group.holds().journal;
+    let place = matches!(query, Added(AddedQuery::Read(read)) if read.needs_ticket).then(|| journal.place());
     let evaluation = run_query(host, &group, key_range, query, now, deadline).await?;
     let evaluation = match evaluation {
         Some(reading) if reading.needs_time_commit => {
@@ -325,11 +328,20 @@ pub(crate) async fn answer(
         }
         evaluation => evaluation,
     };
-    let AnyReading { result, version, is_settled, .. } = evaluation.ok_or(Error::WrongShard { epoch })?;
-    if let (Released(Query::Changes(changes)), Released(QueryResult::Changes(ChangeReply::Page(_)))) =
-        (query, &result)
-    {
-        group.watched_tables().note(&changes.scope.table, None);
+    let AnyReading { mut result, version, is_settled, .. } = evaluation.ok_or(Error::WrongShard { epoch })?;
+    match (query, &mut result) {
+        (Released(Query::Changes(changes)), Released(QueryResult::Changes(ChangeReply::Page(_)))) => {
+            group.watched_tables().note(&changes.scope.table, None);
+        }
+        (_, Added(AddedResult::Read(answer))) => {
+            if let reads::Answer::Read(_, _, ticket) = &mut **answer {
+                ticket.place = place;
+            }
+        }
+        (Added(AddedQuery::Confirm(read)), Added(AddedResult::Confirmed(holds))) => {
+            *holds &= journal.confirms(read)
+        }
+        _ => {}
     }
     if consistency == Consistency::Linearizable {
         group.holds().pass(deadline).await;

@@ -10,6 +10,7 @@ pub(crate) mod coordinator;
 mod disk_waits;
 pub(crate) mod gate;
 pub mod holds;
+mod journal;
 mod list_views;
 pub mod local;
 pub mod locks;

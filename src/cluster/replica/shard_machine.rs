@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quoring_api::{
-    command::Reply,
+    command::{Proposal, Reply},
     ids::{GroupId, KeyRange, PinId},
 };
 use quoring_core::{
@@ -21,6 +21,7 @@ use tokio::sync::Notify;
 use super::{
     codec::{decode, encode, fatal, undecodable},
     holds::Holds,
+    journal::Changed,
     pins::{MAX_PINS, Pin, Pins},
     signals::Noted,
     view::{ShardView, unreadable, walk},
@@ -75,6 +76,7 @@ impl Machine for ShardMachine {
             counters: &mut self.counters,
             noted: &mut self.noted,
             has_changed_ranges: false,
+            changed: self.holds.journal.begin(),
         };
         // A refund needs the time of the last entry, so the time resumes only behind it. Otherwise a shard
         // with sessions, but without any TTL, would get nothing back.
@@ -97,6 +99,13 @@ impl Machine for ShardMachine {
             let (proposal, birth) = decode_born(command).map_err(undecodable)?;
             if let Added(added) = &proposal {
                 self.holds.prelude.note_applied(added);
+            }
+            // These change what a read shows, although they need not write its cells.
+            if let Released(
+                Proposal::Split(_) | Proposal::Merge(_) | Proposal::ResetTime | Proposal::Recover { .. },
+            ) = proposal
+            {
+                cells.changed = None;
             }
             let (reply, effects) =
                 additions::apply_born(&mut run, &mut cells, proposal, birth, stamp).map_err(fatal)?;
@@ -133,11 +142,14 @@ impl Machine for ShardMachine {
         if cells.has_changed_ranges {
             self.holds.locks.note_ranges(range_intents(&cells, self.shard.group).map_err(fatal)?);
         }
+        self.holds.journal.record(cells.changed);
         Ok(Replies(replies))
     }
 
     fn reload(&mut self, view: &View) -> Result<(), Fatal> {
         self.counters = None;
+        self.holds.journal.record(None);
+        self.holds.journal.show();
         let view = ShardView::over(view.clone());
         self.key_range = shard::key_range(&view, self.shard).map_err(fatal)?;
         self.holds.set_frozen(shard::merge::frozen(&view, self.shard).map_err(fatal)?);
@@ -152,6 +164,7 @@ impl Machine for ShardMachine {
     }
 
     fn committed(&mut self) {
+        self.holds.journal.show();
         self.holds.locks.release();
         self.holds.prelude.note_written(self.noted.timers);
         self.holds.signals.raise(std::mem::take(&mut self.noted));
@@ -204,6 +217,16 @@ struct Cells<'t, 'db> {
     counters: &'t mut Option<Bytes>,
     noted: &'t mut Noted,
     has_changed_ranges: bool,
+    changed: Option<Changed>,
+}
+
+impl Cells<'_, '_> {
+    fn note(&mut self, key: &[u8]) {
+        self.has_changed_ranges |= shard::keys::is_of_range_intents(key);
+        if let Some(changed) = &mut self.changed {
+            changed.note(key);
+        }
+    }
 }
 
 impl shard::view::View for Cells<'_, '_> {
@@ -225,13 +248,13 @@ impl shard::view::State for Cells<'_, '_> {
             *self.counters = Some(value.clone());
         }
         self.noted.key(&key, Some(&value));
-        self.has_changed_ranges |= shard::keys::is_of_range_intents(&key);
+        self.note(&key);
         self.txn.put(key, value);
     }
 
     fn delete(&mut self, key: Vec<u8>) {
         self.noted.key(&key, None);
-        self.has_changed_ranges |= shard::keys::is_of_range_intents(&key);
+        self.note(&key);
         if shard::keys::is_short_lived(&key) { self.txn.discard(key) } else { self.txn.delete(key) }
     }
 }

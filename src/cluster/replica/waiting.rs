@@ -14,8 +14,9 @@ use quoring_api::{
 };
 use quoring_core::{
     additions::{
-        AddedProposal, AddedQuery, AnyProposal, AnyQuery,
+        AddedProposal, AnyProposal, AnyQuery,
         Extended::{Added, Released},
+        facts,
     },
     shard::{
         leases,
@@ -90,7 +91,9 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
             Some(Request::passing(rows_of(&command.writes)))
         }
         Some(Released(Proposal::Step(step))) => Request::of_step(group, step, &plain),
-        Some(Added(AddedProposal::Step(step))) => Request::of_step(group, &step.0, &step.1),
+        Some(Added(AddedProposal::Step(step) | AddedProposal::PrepareRead(step, _))) => {
+            Request::of_step(group, &step.0, &step.1)
+        }
         Some(Added(added)) => {
             Some(Request::passing(added.rows().into_iter().map(|row| (LEASE_TABLE, row)).collect()))
         }
@@ -121,6 +124,9 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
             };
             claim.leave();
             if !is_locked(&reply) {
+                if let Some(Added(AddedProposal::PrepareRead(_, lapse_ms))) = any {
+                    claim.let_lapse(Duration::from_millis(lapse_ms.into()));
+                }
                 return Ok(reply);
             }
             refusals += 1;
@@ -130,6 +136,9 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
             }
         }
         check_serves(group, epoch)?;
+        if wait.is_some() {
+            claim.end_lapsed();
+        }
         if age_ms == Some(URGENT_AGE_MS) {
             claim.hasten();
         }
@@ -201,8 +210,8 @@ pub(super) async fn read(
         Released(query) => group.locks().before(query),
         Added(added) => group.locks().before_rows(added.rows()),
     };
-    if let Added(AddedQuery::Snapshot(_, extension)) = query {
-        let ranges = extension.ranges.iter().filter(|range| extension.waits_in(range));
+    if let Added(added) = query {
+        let ranges = facts::awaited_ranges(added).into_iter();
         releases.extend(ranges.flat_map(|range| group.locks().before_range(range)));
     }
     let _wait = (!releases.is_empty()).then(Wait::begin);

@@ -51,6 +51,10 @@ impl Participants for Router {
         Ok((response.result.without_leases(), covered))
     }
 
+    fn has_journals(&self) -> bool {
+        self.0.links.cluster_version() >= Some(quoring_api::format::ClusterVersion::JOURNALS)
+    }
+
     fn transactions(&self) -> &Transactions {
         &self.0.transactions
     }

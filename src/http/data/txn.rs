@@ -62,9 +62,8 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let txn = txn_body::parse(&call.body, call.max_value_bytes)?;
     check_kept_leases(&txn)?;
     check_rights(&call, &txn)?;
-    let ranges: Vec<_> = txn.ranges().map(|(_, range)| range.clone()).collect();
     let ops: Vec<&Op> = txn.ops().map(|(_, op)| op).collect();
-    call.require_version(if !ranges.is_empty() || ops.iter().any(|op| op.keeps_ttl) {
+    call.require_version(if txn.ranges().next().is_some() || ops.iter().any(|op| op.keeps_ttl) {
         ClusterVersion::RANGES
     } else if ops.iter().any(|op| op.keeps_lease()) {
         ClusterVersion::REVISED_RULES
@@ -79,7 +78,6 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
         call.audit.announce(call.deadline).await?;
     }
     let mut memory = ResultMemory::new(&call, txn.then.len())?;
-    memory.add_stored(&call, ops.clone(), MAX_TXN_BYTES).await?;
     // Larger lists get their memory in a preview. A transaction that only reads can be refused afterwards.
     let (has_lists, has_changes) = (ops.len() < txn.then.len(), changes().next().is_some());
     if has_lists && has_changes {
@@ -87,15 +85,32 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     }
     let folder = folder_of_claim(&call, &txn);
     let (idempotency_key, claim) = key_and_claim(&mut call, "txn", folder)?;
+    // Most reads are small, so a read measures its values only if a shard says that they are not.
+    let mut has_memory = has_changes || idempotency_key.is_some() || ops.is_empty();
+    if has_memory {
+        memory.add_stored(&call, ops.clone(), MAX_TXN_BYTES).await?;
+    }
     let now = match ops.iter().find(|op| op.expires_at.is_some()) {
         Some(op) => Box::pin(call.time_of_write(&op.cell.row)).await,
         None => Timestamp(0),
     };
-    let (mut plan, kept_ttls) = plan(&call, &txn, now);
-    let rows = Transaction { writes: plan.take_writes(), idempotency_key };
-    let budget = Some(call.gateway.response_memory.clone());
-    let mut decision =
-        call.transact(ExtendedTransaction { rows, ranges, kept_ttls, claim, memory: budget }).await?;
+    let (plan, mut decision) = loop {
+        let (mut plan, kept_ttls) = plan(&call, &txn, now);
+        let transaction = ExtendedTransaction {
+            rows: Transaction { writes: plan.take_writes(), idempotency_key: idempotency_key.clone() },
+            ranges: txn.ranges().map(|(_, range)| range.clone()).collect(),
+            kept_ttls,
+            claim: claim.clone(),
+            memory: Some(call.gateway.response_memory.clone()),
+            has_memory,
+        };
+        let decision = call.transact(transaction).await?;
+        if !decision.needs_memory {
+            break (plan, decision);
+        }
+        memory.add_stored(&call, ops.clone(), MAX_TXN_BYTES).await?;
+        has_memory = true;
+    };
     // No preview has reserved memory for the lists of a repeat.
     let may_refuse = !has_changes || (has_lists && decision.is_repeat);
     let memory_of_lists = decision.memory.take();

@@ -53,6 +53,9 @@ impl ClusterVersion {
     pub const BIRTHS: Self = Self(13);
     /// Splits are prepared, and replicas find the changes for an incremental backup.
     pub const LARGE_SHARDS: Self = Self(13);
+    /// Leaders confirm reads by their journals, and the locks of a read say when they lapse.
+    #[doc(hidden)]
+    pub const JOURNALS: Self = Self(13);
 }
 
 /// The versions that this binary supports.

@@ -5,7 +5,11 @@ use quoring_api::{partitioner::AnyPartitioner, transaction::Step};
 use super::{AddedProposal, AddedQuery};
 use crate::{
     coordinator::scaling::Span,
-    shard::{consul, etcd, leases::timers::grants_lease},
+    shard::{
+        consul, etcd,
+        leases::timers::grants_lease,
+        ranges::{Extension, Range},
+    },
 };
 
 /// Returns whether a proposal may make a lease or a session.
@@ -16,7 +20,7 @@ pub fn starts_timer(proposal: &AddedProposal) -> bool {
         Added::Etcd(write) => {
             matches!(write.change, etcd::Change::Grant { .. } | etcd::Change::FinishRestore { .. })
         }
-        Added::Step(step) => {
+        Added::Step(step) | Added::PrepareRead(step, _) => {
             matches!(&step.0, Step::Prepare { writes, .. } | Step::Commit { writes, .. } if grants_lease(writes))
         }
         Added::Revise | Added::Subscribe { .. } | Added::KeepBirths { .. } => false,
@@ -30,7 +34,9 @@ pub fn span_of_proposal(proposal: &AddedProposal, partitioner: AnyPartitioner) -
     match proposal {
         Added::Consul(write) => Some(span_of_row(&consul::row(&write.datacenter), partitioner)),
         Added::Etcd(write) => Some(span_of_row(&etcd::row(&write.keyspace), partitioner)),
-        Added::Step(step) => (!step.0.is_repeatable()).then(|| step.1.span(&step.0, partitioner)),
+        Added::Step(step) | Added::PrepareRead(step, _) => {
+            (!step.0.is_repeatable()).then(|| step.1.span(&step.0, partitioner))
+        }
         Added::Revise | Added::Subscribe { .. } | Added::KeepBirths { .. } => None,
         Added::Pause(_) | Added::Resume(_) | Added::ResumeSources(_) | Added::PrepareSplit { .. } => None,
     }
@@ -42,7 +48,25 @@ pub fn span_of_query(query: &AddedQuery, partitioner: AnyPartitioner) -> Option<
         AddedQuery::Consul(read) => Some(span_of_row(&consul::row(&read.datacenter), partitioner)),
         AddedQuery::Etcd(read) => Some(span_of_row(&etcd::row(&read.keyspace), partitioner)),
         AddedQuery::Snapshot(_, extension) => extension.arc.map(|arc| (arc.start, arc.last())),
-        AddedQuery::Keyspaces => None,
+        AddedQuery::Read(read) => {
+            let ends = read.extension.arc.into_iter().flat_map(|arc| [arc.start, arc.last()]);
+            let positions = read.writes.iter().map(|write| partitioner.position(&write.row)).chain(ends);
+            positions.clone().min().zip(positions.max())
+        }
+        AddedQuery::Keyspaces | AddedQuery::Confirm(_) => None,
+    }
+}
+
+/// Returns the ranges whose intents a linearizable query must not pass.
+pub fn awaited_ranges(query: &AddedQuery) -> Vec<&Range> {
+    fn of(extension: &Extension) -> Vec<&Range> {
+        extension.ranges.iter().filter(|range| extension.waits_in(range)).collect()
+    }
+    match query {
+        AddedQuery::Snapshot(_, extension) => of(extension),
+        AddedQuery::Read(read) => of(&read.extension),
+        AddedQuery::Confirm(confirm) => confirm.ranges.iter().collect(),
+        AddedQuery::Consul(_) | AddedQuery::Etcd(_) | AddedQuery::Keyspaces => Vec::new(),
     }
 }
 

@@ -53,7 +53,7 @@ use crate::{
         names::preparation,
         query::{Evaluation, Reading},
         ranges::{Extension, Found},
-        revision,
+        reads, revision,
         snapshot::{self, WithRanges},
         txn::TxnEvent,
         view::{Fatal, State, View},
@@ -103,6 +103,9 @@ pub enum AddedProposal {
     /// Takes a step in the [preparation] of a split at this position, or in its removal.
     #[doc(hidden)]
     PrepareSplit { at: Option<Position>, max_entries: u32 },
+    /// Works as [`Self::Step`]. The leader lets its locks lapse after this many milliseconds.
+    #[doc(hidden)]
+    PrepareRead(Box<(Step, Extension)>, u32),
 }
 
 /// The replies that [`Reply`] lacks. An added proposal still refuses by `Reply::Locked` or
@@ -130,6 +133,10 @@ pub enum AddedQuery {
     Etcd(etcd::Read),
     /// Lists the etcd keyspaces of a shard.
     Keyspaces,
+    #[doc(hidden)]
+    Read(Box<reads::Read>),
+    #[doc(hidden)]
+    Confirm(Box<reads::Confirm>),
 }
 
 /// The results that [`QueryResult`] lacks.
@@ -140,6 +147,10 @@ pub enum AddedResult {
     Snapshot(Option<Box<(Snapshot, Found)>>),
     Etcd(Result<etcd::Answer, etcd::Refusal>),
     Keyspaces(Vec<etcd::Status>),
+    #[doc(hidden)]
+    Read(Box<reads::Answer>),
+    #[doc(hidden)]
+    Confirmed(bool),
 }
 
 /// The entries of the coordinators' log that [`Command`] lacks.
@@ -171,6 +182,7 @@ impl AddedProposal {
             Self::Etcd(_) => ClusterVersion::ETCD,
             Self::KeepBirths { .. } => ClusterVersion::BIRTHS,
             Self::PrepareSplit { .. } => ClusterVersion::LARGE_SHARDS,
+            Self::PrepareRead(..) => ClusterVersion::JOURNALS,
         }
     }
 
@@ -186,7 +198,7 @@ impl AddedProposal {
             | Self::KeepBirths { .. }
             | Self::Resume(_)
             | Self::ResumeSources(_) => Vec::new(),
-            Self::Step(step) => match &step.0 {
+            Self::Step(step) | Self::PrepareRead(step, _) => match &step.0 {
                 Step::Prepare { writes, .. } | Step::Commit { writes, .. } => rows_of(writes),
                 Step::Resolve { .. } | Step::Settle(_) | Step::Forget(_) => Vec::new(),
             },
@@ -206,7 +218,7 @@ impl AddedProposal {
             Self::Consul(write) => consul::grows(view, shard, write, now),
             Self::PrepareSplit { at, .. } => Ok(at.is_some()),
             Self::Etcd(write) => Ok(write.change.grows()),
-            Self::Step(step) => shard::txn::grows(view, shard, &step.0),
+            Self::Step(step) | Self::PrepareRead(step, _) => shard::txn::grows(view, shard, &step.0),
         }
     }
 }
@@ -218,6 +230,7 @@ impl AddedQuery {
             Self::Consul(read) => read.question.since(),
             Self::Snapshot(..) => ClusterVersion::RANGES,
             Self::Etcd(_) | Self::Keyspaces => ClusterVersion::ETCD,
+            Self::Read(_) | Self::Confirm(_) => ClusterVersion::JOURNALS,
         }
     }
 
@@ -226,6 +239,8 @@ impl AddedQuery {
         match self {
             Self::Consul(_) | Self::Etcd(_) | Self::Keyspaces => Vec::new(),
             Self::Snapshot(writes, _) => rows_of(writes),
+            Self::Read(read) => rows_of(&read.writes),
+            Self::Confirm(confirm) => confirm.rows.iter().map(|(row, _)| row.as_str()).collect(),
         }
     }
 }
@@ -250,7 +265,10 @@ pub fn step_proposal(step: Step, extension: Extension) -> AnyProposal {
     if extension == Extension::default() {
         return Extended::Released(Proposal::Step(step));
     }
-    Extended::Added(AddedProposal::Step(Box::new((step, extension))))
+    Extended::Added(match extension.lapse_ms {
+        Some(lapse_ms) => AddedProposal::PrepareRead(Box::new((step, extension)), lapse_ms),
+        None => AddedProposal::Step(Box::new((step, extension))),
+    })
 }
 
 /// Applies the next proposal of a shard's entry, and returns its reply and its effects. Call
@@ -346,7 +364,7 @@ fn apply_added(
             Some(answer) => return Ok((Extended::Added(AddedReply::Etcd(answer)), Vec::new())),
             None => Reply::WrongShard,
         },
-        AddedProposal::Step(step) => {
+        AddedProposal::Step(step) | AddedProposal::PrepareRead(step, _) => {
             let mut events = Vec::new();
             let reply = match run.apply_step(state, step.0, &step.1, birth, stamp, &mut events)? {
                 (Ok(Reply::Step(reply)), found) => Extended::Added(AddedReply::Step(reply, found)),
@@ -407,12 +425,25 @@ pub fn read(
             }))
         }
         Extended::Added(AddedQuery::Snapshot(writes, extension)) => {
-            let snapshot = snapshot::with_ranges(view, shard, writes, extension, now)?;
-            Ok(snapshot.map(|WithRanges { read, needs_time_commit, version }| {
-                let is_settled = read.is_some();
-                let result = Extended::Added(AddedResult::Snapshot(read.map(Box::new)));
-                AnyReading { result, needs_time_commit, version, is_settled }
-            }))
+            let snapshot = snapshot::with_ranges(view, shard, writes, extension)?;
+            Ok(snapshot.map(|it| at_one_moment(it, now, |read| AddedResult::Snapshot(read.map(Box::new)))))
+        }
+        Extended::Added(AddedQuery::Read(read)) => {
+            let Some(snapshot) = snapshot::with_ranges(view, shard, &read.writes, &read.extension)? else {
+                return Ok(None);
+            };
+            let ticket = reads::Ticket { place: None, first_expiry: snapshot.first_expiry };
+            Ok(Some(at_one_moment(snapshot, now, |parts| {
+                AddedResult::Read(Box::new(match parts {
+                    None => reads::Answer::Locked,
+                    Some((rows, _)) if rows.evaluated.size.read > read.max_bytes => reads::Answer::Large,
+                    Some((rows, found)) => reads::Answer::Read(rows.evaluated, found, ticket),
+                }))
+            })))
+        }
+        // The replica adds what its journal says.
+        Extended::Added(AddedQuery::Confirm(confirm)) => {
+            Ok(settled(Some(confirm.is_unexpired(view, shard)?), AddedResult::Confirmed))
         }
         Extended::Added(AddedQuery::Consul(read)) => {
             Ok(settled(consul::answer(view, shard, read)?, AddedResult::Consul))
@@ -424,6 +455,16 @@ pub fn read(
             Ok(settled(etcd::in_arc(view, shard, key_range)?, AddedResult::Keyspaces))
         }
     }
+}
+
+/// Returns the reading of rows and ranges.
+fn at_one_moment(
+    WithRanges { read, first_expiry, version }: WithRanges,
+    now: Timestamp,
+    wrap: impl FnOnce(Option<(Snapshot, Found)>) -> AddedResult,
+) -> AnyReading {
+    let (is_settled, needs_time_commit) = (read.is_some(), first_expiry.is_some_and(|at| at <= now));
+    AnyReading { result: Extended::Added(wrap(read)), needs_time_commit, version, is_settled }
 }
 
 /// Returns the reading of an answer that depends on neither intents nor the clock.
@@ -474,6 +515,10 @@ mod tests {
                 "08 | 01 03 | 01 04 05",
             ),
             (AddedProposal::PrepareSplit { at: Some(Position(3)), max_entries: 4 }, "09 | 01 03 | 04"),
+            (
+                AddedProposal::PrepareRead((Step::Forget(Vec::new()), Extension::default()).into(), 5),
+                "0a | 04 00 | 00*9 | 05",
+            ),
         ]);
         check_variants(&[
             (AddedCommand::ForgetBackup("i".into()), "00 | 01 'i'"),

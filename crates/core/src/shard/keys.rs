@@ -623,6 +623,10 @@ pub struct CellName<'k> {
     pub column: &'k str,
 }
 
+pub(super) fn is_cell(key: &[u8]) -> bool {
+    key.first() == Some(&CELL)
+}
+
 /// Reads the key of a cell.
 pub fn read_cell(key: &[u8]) -> Result<CellName<'_>, Fatal> {
     parse_cell(key).ok_or_else(|| unreadable(key))

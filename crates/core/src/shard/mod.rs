@@ -26,6 +26,8 @@ pub mod merge;
 pub mod names;
 pub mod query;
 pub mod ranges;
+#[doc(hidden)]
+pub mod reads;
 pub mod revision;
 pub mod slot;
 pub mod time;

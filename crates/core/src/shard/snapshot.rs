@@ -3,9 +3,10 @@
 //! A read of one row may pass an intent that is younger than the read. A read of several rows may not: that
 //! transaction may have committed meanwhile, and another row may already show what followed from it.
 //!
-//! Equal fingerprints prove that the cells have not changed in between. A new TTL takes no version, but an
-//! expiry returns to a former value only if some write shortens the cell's life, and the shard counts those
-//! writes. A shard has no snapshots until it has begun to count.
+//! A gateway that cannot use [journals](super::reads) reads twice. Equal fingerprints prove that the cells
+//! have not changed in between. A new TTL takes no version, but an expiry returns to a former value only if
+//! some write shortens the cell's life, and the shard counts those writes. A shard has no snapshots until it
+//! has begun to count.
 
 use quoring_api::{
     command::{Action, Timestamp, Version, Write},
@@ -85,8 +86,7 @@ fn any_kept_alive(
 pub(crate) struct WithRanges {
     /// It is `None` if they have to wait for another transaction.
     pub(crate) read: Option<(Snapshot, Found)>,
-    /// Whether one of the cells has expired by the clock.
-    pub(crate) needs_time_commit: bool,
+    pub(crate) first_expiry: Option<Timestamp>,
     pub(crate) version: Version,
 }
 
@@ -96,7 +96,6 @@ pub(crate) fn with_ranges(
     shard: AnyShard,
     writes: &[Write],
     extension: &Extension,
-    now: Timestamp,
 ) -> Result<Option<WithRanges>, Fatal> {
     let meta = Meta::read(view, shard)?;
     let ends = extension.arc.into_iter().flat_map(|arc| [arc.start, arc.last()]);
@@ -104,10 +103,9 @@ pub(crate) fn with_ranges(
     if meta.frozen.is_some() || !positions.all(|position| meta.owns(position)) {
         return Ok(None);
     }
-    let mut needs_time_commit = false;
-    let rows = of_rows(view, shard, &meta, meta.last_time, writes, |header| {
-        needs_time_commit |= !header.is_live(now)
-    })?;
+    let mut first_expiry = None;
+    let mut note = |expiry: Option<Timestamp>| first_expiry = expiry.into_iter().chain(first_expiry).min();
+    let rows = of_rows(view, shard, &meta, meta.last_time, writes, |header| note(header.expires_at))?;
     let mut read = rows.zip(ranges::read::read(view, shard, &meta, extension)?);
     if let Some((snapshot, Found::Rows(ranges))) = &mut read {
         let mut hasher = Xxh3::new();
@@ -115,12 +113,12 @@ pub(crate) fn with_ranges(
         // A range has absent names. While the counter stands still, only the expiries of cells can change.
         hasher.update(&meta.version.to_be_bytes());
         for (_, cell) in ranges.iter().flatten().flat_map(|row| &row.columns) {
-            needs_time_commit |= cell.expires_at.is_some_and(|at| at <= now);
+            note(cell.expires_at);
             hasher.update(
                 [cell.version, cell.expires_at.map_or(0, |at| at.0)].map(u64::to_be_bytes).as_flattened(),
             );
         }
         snapshot.fingerprint = hasher.digest128();
     }
-    Ok(Some(WithRanges { read, needs_time_commit, version: meta.version }))
+    Ok(Some(WithRanges { read, first_expiry, version: meta.version }))
 }

@@ -141,6 +141,29 @@ impl<'a> Claim<'a> {
         });
     }
 
+    /// Gives a lifetime to the locks that the claim's `Prepare` has taken.
+    pub(in crate::cluster::replica) fn let_lapse(&self, after: Duration) {
+        let Some(id) = self.wants.id else { return };
+        let (mut table, lapses_at) = (self.locks.table.lock(), Some(Instant::now() + after));
+        for name in &self.rows {
+            let held = table.rows.get_mut(*name).into_iter().flat_map(|row| &mut row.held);
+            held.filter(|held| held.id == id).for_each(|held| held.lapses_at = lapses_at);
+        }
+        if let Some((held, _)) = table.ranges.held.get_mut(&id) {
+            held.lapses_at = lapses_at;
+        }
+    }
+
+    /// Makes the locks in the claim's way overdue whose lifetimes are over.
+    pub(in crate::cluster::replica) fn end_lapsed(&self) {
+        let now = Instant::now();
+        self.visit_blockers(&mut self.locks.table.lock(), |held| {
+            if held.lapses_at.take_if(|at| *at <= now).is_some() {
+                held.overdue_at = held.overdue_at.min(now);
+            }
+        });
+    }
+
     fn visit_blockers(&self, table: &mut Table, mut visit: impl FnMut(&mut Held)) {
         for name in &self.rows {
             table.rows.get_mut(*name).into_iter().flat_map(|row| &mut row.held).for_each(&mut visit);

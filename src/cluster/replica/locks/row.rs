@@ -35,6 +35,8 @@ pub(super) struct Held {
     pub(super) tables: TableFilter,
     pub(super) since: Instant,
     pub(super) overdue_at: Instant,
+    /// Of a read's lock: from then on, a write that waits for it makes it overdue.
+    pub(super) lapses_at: Option<Instant>,
     /// Wakes the readers when it is dropped.
     pub(super) released: Option<watch::Sender<()>>,
 }
@@ -63,7 +65,15 @@ pub(in crate::cluster::replica) type Release = watch::Receiver<()>;
 impl Held {
     pub(super) fn new(id: TxnId, position: Position, tables: TableFilter) -> Self {
         let since = Instant::now();
-        Self { id, position, tables, since, overdue_at: since + SETTLE_AFTER, released: None }
+        Self {
+            id,
+            position,
+            tables,
+            since,
+            overdue_at: since + SETTLE_AFTER,
+            lapses_at: None,
+            released: None,
+        }
     }
 
     pub(super) fn release(&mut self) -> Release {

@@ -39,6 +39,10 @@ pub struct Extension {
     pub is_retreat: bool,
     /// The puts that keep the expiries of their cells: each one's row, and its index in that row's write.
     pub kept_ttls: Vec<(String, u32)>,
+    /// Of a read's `Prepare`: how long its locks may hold a write up. It travels beside the extension.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub lapse_ms: Option<u32>,
 }
 
 impl Extension {

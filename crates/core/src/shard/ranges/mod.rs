@@ -74,6 +74,7 @@ mod tests {
             is_exclusive: true,
             is_retreat: false,
             kept_ttls: vec![("r".into(), 4)],
+            lapse_ms: None,
         };
         check(
             &encode_plain(&extension, &[]),

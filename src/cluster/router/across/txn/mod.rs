@@ -29,8 +29,9 @@ use tokio::{
 
 use self::{
     attempt::{Attempt, Failure, beside},
-    participants::{Rows, may_change},
+    participants::{Part, Rows, may_change},
     preview::Previews,
+    snapshot::Miss,
 };
 pub use self::{
     finish::settle,
@@ -43,7 +44,7 @@ pub(crate) use self::{
 use super::batch::WriteError;
 pub use crate::cluster::router::transactions::Transactions;
 use crate::{
-    cluster::replica::waiting::stayed_busy,
+    cluster::replica::{locks::SETTLE_AFTER, waiting::stayed_busy},
     runtime::{
         memory::MemoryBudget,
         metrics::{TRANSACTION_RETRIES_TOTAL, TRANSACTIONS_TOTAL},
@@ -59,6 +60,10 @@ const MAX_WAITING_ROUNDS: usize = 24;
 
 /// The previews after which a transaction that only reads locks its ranges instead.
 const MAX_SNAPSHOT_PREVIEWS: usize = 3;
+
+/// How long the locks of a read may hold a write up. The time doubles whenever it was too short, until
+/// [`SETTLE_AFTER`] ends them.
+const FIRST_READ_LAPSE: Duration = Duration::from_millis(300);
 
 /// A transaction.
 #[derive(Debug, Clone)]
@@ -80,11 +85,13 @@ pub struct ExtendedTransaction {
     pub(crate) claim: Option<KeyClaim>,
     /// The budget that large ranges count against.
     pub(crate) memory: Option<MemoryBudget>,
+    /// Whether the values of its rows may be large. Only a read without a key may say no.
+    pub(crate) has_memory: bool,
 }
 
 impl From<Transaction> for ExtendedTransaction {
     fn from(rows: Transaction) -> Self {
-        Self { rows, ranges: Vec::new(), kept_ttls: Vec::new(), claim: None, memory: None }
+        Self { rows, ranges: Vec::new(), kept_ttls: Vec::new(), claim: None, memory: None, has_memory: true }
     }
 }
 
@@ -122,9 +129,11 @@ impl<S: Participants> Drop for Running<S> {
 async fn drive<S: Participants>(
     shards: S,
     permit: Arc<OwnedSemaphorePermit>,
-    ExtendedTransaction { rows: Transaction { writes, idempotency_key }, ranges, kept_ttls, claim, memory }: ExtendedTransaction,
+    transaction: ExtendedTransaction,
     deadline: Instant,
 ) -> Result<ExtendedDecision, WriteError> {
+    let ExtendedTransaction { rows, ranges, kept_ttls, claim, memory, has_memory } = transaction;
+    let Transaction { writes, idempotency_key } = rows;
     if writes.is_empty() && ranges.is_empty() {
         claimed(&claim).await?;
         return Ok(ExtendedDecision::new(Vec::new(), Vec::new(), Found::default()));
@@ -132,16 +141,19 @@ async fn drive<S: Participants>(
     let partitioner = shards.require_map().map_err(WriteError::Failed)?.partitioner();
     let (rows, indexes) = Rows::new(partitioner, writes, ranges, kept_ttls);
     let previews = Previews::new(memory.map(|budget| budget.nothing()));
-    let mut driver = Driver { shards, rows, previews, deadline, path: "snapshot" };
-
-    let mut result = Ok(None);
     // An answer that has to be remembered goes through the home's log.
-    if idempotency_key.is_none() && !driver.rows.writes.iter().any(may_change) {
-        result = driver.read().await.map_err(WriteError::Failed);
-    }
-    let result = match result.transpose() {
-        Some(result) => result,
-        None => driver.decide(&permit, idempotency_key, claim).await,
+    let is_read = idempotency_key.is_none() && !rows.writes.iter().any(may_change);
+    let mut driver = Driver { shards, rows, previews, deadline, path: "snapshot", is_read };
+
+    let read = if is_read { driver.read(has_memory).await } else { Err(Miss::Busy) };
+    let result = match read {
+        Ok(decision) => Ok(decision),
+        Err(Miss::Failed(error)) => Err(WriteError::Failed(error)),
+        Err(Miss::Busy) => driver.decide(&permit, idempotency_key, claim).await,
+        Err(Miss::NeedsMemory) => {
+            let nothing = ExtendedDecision::new(Vec::new(), Vec::new(), Found::default());
+            return Ok(ExtendedDecision { needs_memory: true, ..nothing });
+        }
     };
     let outcome = match &result {
         Ok(decision) if decision.is_applied() => "applied",
@@ -162,6 +174,7 @@ async fn drive<S: Participants>(
         rows: Decision { results, covered },
         found,
         is_repeat,
+        needs_memory: false,
         memory: driver.previews.memory,
     })
 }
@@ -178,6 +191,8 @@ struct Driver<S> {
     deadline: Instant,
     /// The label of the last attempt.
     path: &'static str,
+    /// Whether it only reads, and needs no record.
+    is_read: bool,
 }
 
 impl<S: Participants> Driver<S> {
@@ -195,8 +210,8 @@ impl<S: Participants> Driver<S> {
         Ok(Found::default())
     }
 
-    /// Answers a transaction that only reads without locks; `None` if its cells were too busy for that.
-    async fn read(&mut self) -> Result<Option<ExtendedDecision>, Error> {
+    /// Answers a transaction that only reads without locks.
+    async fn read(&mut self, has_memory: bool) -> Result<ExtendedDecision, Miss> {
         for _ in 0..MAX_SNAPSHOT_PREVIEWS {
             let preview = match self.preview(false).await {
                 Err(Error::WrongShard { .. }) => continue,
@@ -204,14 +219,14 @@ impl<S: Participants> Driver<S> {
             };
             if !preview.is_accepted() {
                 let skipped = vec![WriteResult::Skipped; self.rows.writes.len()];
-                return Ok(Some(ExtendedDecision::new(skipped, Vec::new(), preview)));
+                return Ok(ExtendedDecision::new(skipped, Vec::new(), preview));
             }
-            match snapshot::read(&self.shards, &self.rows, self.deadline).await? {
-                Some(decision) if self.previews.is_asked_by(&decision.found, &self.rows) => {}
+            match snapshot::read(&self.shards, &self.rows, has_memory, self.deadline).await? {
+                decision if self.previews.is_asked_by(&decision.found, &self.rows) => {}
                 decision => return Ok(decision),
             }
         }
-        Ok(None)
+        Err(Miss::Busy)
     }
 
     /// Makes attempts until one is decided.
@@ -223,13 +238,19 @@ impl<S: Participants> Driver<S> {
     ) -> Result<ExtendedDecision, WriteError> {
         let (began, mut attempts, mut is_in_doubt) = (Instant::now(), Attempts::default(), false);
         let (deadline, mut waits, mut rounds, mut retries) = (self.deadline, false, MAX_WAITING_ROUNDS, 0);
+        let mut lapse = FIRST_READ_LAPSE;
         loop {
             let preview = beside(claim.clone(), pin!(self.preview(true))).await;
-            let parts =
+            let mut parts =
                 self.rows.divide(&self.shards).map_err(|error| WriteError::Failed(attempts.fail(error)))?;
             self.path = if parts.len() == 1 { "one_shard" } else { "two_phase" };
             let attempt = Attempt::new(&self.shards, &self.rows, idempotency_key.as_ref(), began, deadline);
-            let outcome = attempt.run(&parts, preview, claim.clone(), waits.then_some(rounds), permit).await;
+            let outcome = if self.is_read && parts.len() > 1 {
+                parts.retain(Part::is_used);
+                Box::pin(attempt.read(&parts, preview, (waits.then_some(rounds), lapse), permit)).await
+            } else {
+                attempt.run(&parts, preview, claim.clone(), waits.then_some(rounds), permit).await
+            };
             // An attempt that ends before its `Commit` has not waited for the claim.
             claimed(&claim).await?;
             let error = match outcome {
@@ -245,7 +266,7 @@ impl<S: Participants> Driver<S> {
                 }
                 // Prepares in ring order may be too slow for a transaction over many shards.
                 Err(Failure::Outdated) => {
-                    (waits, rounds) = (false, rounds.div_ceil(2));
+                    (waits, rounds, lapse) = (false, rounds.div_ceil(2), SETTLE_AFTER.min(2 * lapse));
                     stayed_busy()
                 }
                 Err(Failure::Transient(error)) => error,

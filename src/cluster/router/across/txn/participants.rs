@@ -56,6 +56,8 @@ pub struct ExtendedDecision {
     pub found: Found,
     /// Whether it is the outcome of an earlier request with the same key.
     pub(crate) is_repeat: bool,
+    /// Whether nothing was read, because the caller has to reserve memory for the values first.
+    pub(crate) needs_memory: bool,
     /// The memory of the lists.
     pub(crate) memory: Option<Reservation>,
 }
@@ -63,8 +65,13 @@ pub struct ExtendedDecision {
 impl ExtendedDecision {
     /// Joins the results of rows to the outcome of the ranges. Either all rows are applied, or none is.
     pub(super) fn new(results: Vec<WriteResult>, covered: Vec<Covered>, found: Found) -> Self {
-        let mut decision =
-            Self { rows: Decision { results, covered }, found, is_repeat: false, memory: None };
+        let mut decision = Self {
+            rows: Decision { results, covered },
+            found,
+            is_repeat: false,
+            needs_memory: false,
+            memory: None,
+        };
         if !decision.is_applied() {
             skip_applied(&mut decision.rows.results);
         }
@@ -111,6 +118,12 @@ pub trait Participants: Shards + Clone + Send + 'static {
         _deadline: Instant,
     ) -> impl Future<Output = Result<(AnyResult, Option<Covered>), Error>> + Send {
         async { Err(no_extensions()) }
+    }
+
+    /// Returns whether the shards confirm reads by journals. It is not for programs.
+    #[doc(hidden)]
+    fn has_journals(&self) -> bool {
+        false
     }
 
     /// Returns what the transactions of this node share.
@@ -181,6 +194,11 @@ impl Rows {
         Ok(parts)
     }
 
+    /// Returns a position that a part of a read has.
+    pub(super) fn position_in(&self, part: &Part) -> Position {
+        part.arc.map_or_else(|| self.positions[part.rows.start], |arc| arc.start)
+    }
+
     /// Returns what a shard needs beyond its writes.
     pub(super) fn extension(&self, part: &Part) -> Extension {
         let mut extension = Extension::default();
@@ -201,6 +219,13 @@ pub(super) struct Part {
     pub(super) arc: Option<KeyRange>,
     pub(super) group: GroupId,
     pub(super) key_range: KeyRange,
+}
+
+impl Part {
+    /// Returns false for a home that has nothing to read or write.
+    pub(super) fn is_used(&self) -> bool {
+        !self.rows.is_empty() || self.arc.is_some()
+    }
 }
 
 /// Divides ascending positions, and arcs, among the shards in ring order.

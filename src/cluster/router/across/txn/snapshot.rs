@@ -1,22 +1,22 @@
-//! Transactions that only read. They write no log entry, and lock nothing.
+//! Transactions that only read. They lock nothing, unless their own cells keep changing.
 //!
-//! One query reads a shard's rows at a moment at which none is locked. Several shards are read twice. If no
-//! cell has changed, all of them held together between the two rounds: a transaction that committed by then
-//! had an intent on its rows at the second read, or had changed them.
+//! One query reads a shard's part at a moment at which nothing in it is locked. Several shards then
+//! [confirm](reads) their parts.
 //!
-//! A range counts as unchanged only if its shards have taken no version, because a cell may have come and
-//! gone.
+//! Shards without journals are read twice instead, and must give equal fingerprints. There, a range or an
+//! absent cell counts as unchanged only if its shard has taken no version.
 
 use futures_util::future::join_all;
 use quoring_api::{
     command::{Query, QueryResult, WriteResult},
     error::Error,
-    transaction::{Size, Snapshot},
+    transaction::{Evaluated, Others, Size, Step, TxnId},
 };
 use quoring_core::{
     additions::{AddedQuery, AddedResult, AnyResult},
     shard::{
-        ranges::Found,
+        ranges::{Extension, Found, MAX_UNPREVIEWED_BYTES},
+        reads::{self, Answer, Confirm, Ticket},
         txn::{is_applied, is_failed_condition},
     },
 };
@@ -28,100 +28,188 @@ use crate::cluster::{
     rpc::shard::{Consistency, Covered},
 };
 
-/// The rounds of queries after which a transaction locks its rows instead.
+/// The rounds of reads after which a transaction locks its cells instead.
 const SNAPSHOT_ROUNDS: usize = 3;
 
-/// All rows, read once.
-struct Round {
-    decision: ExtendedDecision,
-    /// One for each shard.
-    fingerprints: Vec<u128>,
+/// What a shard gives with its part, to show later that the part has not changed.
+#[derive(PartialEq, Eq)]
+enum Proof {
+    Ticket(Ticket),
+    Fingerprint(u128),
 }
 
-/// Reads the rows at one instant; `None` if they were too busy for that.
+/// Why a read has no result.
+pub(super) enum Miss {
+    /// Its cells were too busy, or have other shards by now.
+    Busy,
+    /// Its values may be large, and the caller has reserved no memory for them.
+    NeedsMemory,
+    Failed(Error),
+}
+
+impl From<Error> for Miss {
+    fn from(error: Error) -> Self {
+        if matches!(error, Error::WrongShard { .. }) { Self::Busy } else { Self::Failed(error) }
+    }
+}
+
+struct Reader<'a, S> {
+    shards: &'a S,
+    rows: &'a Rows,
+    parts: Vec<Part>,
+    has_journals: bool,
+    has_memory: bool,
+    deadline: Instant,
+}
+
+/// Reads the rows and ranges at one instant.
 pub(super) async fn read(
     shards: &impl Participants,
     rows: &Rows,
+    has_memory: bool,
     deadline: Instant,
-) -> Result<Option<ExtendedDecision>, Error> {
-    let mut parts = rows.divide(shards)?;
-    parts.retain(|part| !part.rows.is_empty() || part.arc.is_some());
-    let mut previous = None;
-    for _ in 0..SNAPSHOT_ROUNDS {
-        let Some(Round { decision, fingerprints }) = round(shards, rows, &parts, deadline).await? else {
-            continue;
+) -> Result<ExtendedDecision, Miss> {
+    let (mut parts, has_journals) = (rows.divide(shards)?, shards.has_journals());
+    parts.retain(Part::is_used);
+    if !has_journals && !has_memory {
+        return Err(Miss::NeedsMemory);
+    }
+    let (reader, mut previous) = (Reader { shards, rows, parts, has_journals, has_memory, deadline }, None);
+    for round in 0..SNAPSHOT_ROUNDS {
+        let (decision, proofs) = match reader.read_all(round == 0).await {
+            Err(Miss::Busy) => continue,
+            read => read?,
         };
         // A failed condition was false at some instant, whatever the other rows were then.
-        let is_decided = parts.len() <= 1
+        let is_decided = reader.parts.len() <= 1
             || decision.rows.results.iter().any(is_failed_condition)
             || match decision.found {
                 Found::Failed(index) => rows.ranges[index as usize].is_exact(),
                 ref found => !found.is_accepted(),
             };
-        if is_decided || previous.as_ref() == Some(&fingerprints) {
-            return Ok(Some(decision));
+        if is_decided
+            || if has_journals {
+                reader.confirm_all(&proofs).await?
+            } else {
+                previous.as_ref() == Some(&proofs)
+            }
+        {
+            return Ok(decision);
         }
-        // Any write to its shards spoils the round of a range, so a third round would seldom help.
-        if previous.is_some() && !rows.ranges.is_empty() {
+        // After two whole reads, a third one would seldom help.
+        if previous.replace(proofs).is_some() && (has_journals || !rows.ranges.is_empty()) {
             break;
         }
-        previous = Some(fingerprints);
     }
-    Ok(None)
+    Err(if has_memory || previous.is_some() { Miss::Busy } else { Miss::NeedsMemory })
 }
 
-/// Reads every part; `None` if a row is locked, or has another shard by now.
-async fn round(
-    shards: &impl Participants,
-    rows: &Rows,
-    parts: &[Part],
-    deadline: Instant,
-) -> Result<Option<Round>, Error> {
-    let (mut results, mut fingerprints, mut size) = (Vec::new(), Vec::new(), Size::default());
-    let (mut covered, mut found) = (Vec::new(), Found::default());
-    for parts in parts.chunks(MAX_PARALLEL_SHARDS) {
-        for reply in join_all(parts.iter().map(|part| ask(shards, rows, part, deadline))).await {
-            let (Snapshot { mut evaluated, fingerprint }, of_ranges, of_shard) = match reply {
-                Ok((AnyResult::Released(QueryResult::Snapshot(Some(read))), covered)) => {
-                    (read, Found::default(), covered)
+impl<S: Participants> Reader<'_, S> {
+    async fn read_all(&self, is_first: bool) -> Result<(ExtendedDecision, Vec<Proof>), Miss> {
+        let (mut results, mut proofs, mut size) = (Vec::new(), Vec::new(), Size::default());
+        let (mut covered, mut found, mut is_busy) = (Vec::new(), Found::default(), false);
+        for parts in self.parts.chunks(MAX_PARALLEL_SHARDS) {
+            for reply in join_all(parts.iter().map(|part| self.read(part, is_first))).await {
+                // A read that needs a shard that is down must not go on to lock the others.
+                if let Err(Miss::Busy) = reply {
+                    is_busy = true;
+                    continue;
                 }
-                Ok((AnyResult::Added(AddedResult::Snapshot(Some(read))), covered)) => {
-                    (read.0, read.1, covered)
+                let (mut evaluated, of_ranges, proof, of_shard) = reply?;
+                found.add(of_ranges, &self.rows.ranges, self.rows.is_previewed);
+                size = size.plus(evaluated.size);
+                if size.is_too_large() {
+                    let applied = evaluated.results.iter_mut().filter(|result| is_applied(result));
+                    applied.for_each(|result| *result = WriteResult::TooLarge);
                 }
-                Ok(_) | Err(Error::WrongShard { .. }) => return Ok(None),
-                Err(error) => return Err(error),
-            };
-            found.add(of_ranges, &rows.ranges, rows.is_previewed);
-            size = size.plus(evaluated.size);
-            if size.is_too_large() {
-                let applied = evaluated.results.iter_mut().filter(|result| is_applied(result));
-                applied.for_each(|result| *result = WriteResult::TooLarge);
+                results.extend(evaluated.results);
+                proofs.push(proof);
+                covered.extend(of_shard);
             }
-            results.extend(evaluated.results);
-            fingerprints.push(fingerprint);
-            covered.extend(of_shard);
         }
+        if is_busy {
+            return Err(Miss::Busy);
+        }
+        Ok((ExtendedDecision::new(results, covered, found.judge(&self.rows.ranges)), proofs))
     }
-    Ok(Some(Round {
-        decision: ExtendedDecision::new(results, covered, found.judge(&rows.ranges)),
-        fingerprints,
-    }))
-}
 
-async fn ask(
-    shards: &impl Participants,
-    rows: &Rows,
-    part: &Part,
-    deadline: Instant,
-) -> Result<(AnyResult, Option<Covered>), Error> {
-    let (target, writes) =
-        (Target::Shard(part.group, part.key_range), rows.writes[part.rows.clone()].to_vec());
-    if part.arc.is_some() {
-        return shards
-            .added_query(target, AddedQuery::Snapshot(writes, rows.extension(part).into()), deadline)
-            .await;
+    async fn read(
+        &self,
+        part: &Part,
+        is_first: bool,
+    ) -> Result<(Evaluated, Found, Proof, Option<Covered>), Miss> {
+        let (result, covered) = self.ask(part).await?;
+        let (rows, found) = match result {
+            AnyResult::Added(AddedResult::Read(answer)) => {
+                return match *answer {
+                    Answer::Read(rows, found, ticket) => Ok((rows, found, Proof::Ticket(ticket), covered)),
+                    Answer::Large => Err(Miss::NeedsMemory),
+                    Answer::Locked => {
+                        if is_first && part.arc.is_some() {
+                            Box::pin(self.begin_indexes(part)).await;
+                        }
+                        Err(Miss::Busy)
+                    }
+                };
+            }
+            AnyResult::Released(QueryResult::Snapshot(Some(rows))) => (rows, Found::default()),
+            AnyResult::Added(AddedResult::Snapshot(Some(read))) => *read,
+            _ => return Err(Miss::Busy),
+        };
+        Ok((rows.evaluated, found, Proof::Fingerprint(rows.fingerprint), covered))
     }
-    let (response, covered) =
-        shards.query_covered(target, Query::Snapshot(writes), Consistency::Linearizable, deadline).await?;
-    Ok((AnyResult::Released(response.result), covered))
+
+    async fn ask(&self, part: &Part) -> Result<(AnyResult, Option<Covered>), Error> {
+        let Self { shards, rows, deadline, .. } = *self;
+        let (target, writes) =
+            (Target::Shard(part.group, part.key_range), rows.writes[part.rows.clone()].to_vec());
+        let query = if self.has_journals {
+            let share = MAX_UNPREVIEWED_BYTES * writes.len() / rows.writes.len().max(1);
+            let max_bytes = if self.has_memory { u64::MAX } else { share as u64 };
+            let (extension, needs_ticket) = (rows.extension(part), self.parts.len() > 1);
+            AddedQuery::Read(reads::Read { writes, extension, max_bytes, needs_ticket }.into())
+        } else if part.arc.is_some() {
+            AddedQuery::Snapshot(writes, rows.extension(part).into())
+        } else {
+            let asked =
+                shards.query_covered(target, Query::Snapshot(writes), Consistency::Linearizable, deadline);
+            let (response, covered) = Box::pin(asked).await?;
+            return Ok((AnyResult::Released(response.result), covered));
+        };
+        shards.added_query(target, query, deadline).await
+    }
+
+    /// Until a step has had an arc, a shard takes every intent for one in the range. This step locks nothing.
+    async fn begin_indexes(&self, part: &Part) {
+        let (id, mut extension) =
+            (TxnId { home: self.rows.position_in(part), stamp: 0, nonce: 0 }, Extension::default());
+        extension.arc = part.arc;
+        let step = Step::Commit { id, writes: Vec::new(), others: Others::default(), idempotency_key: None };
+        // The next read reports a shard that is down.
+        let _ = self.shards.extended_step(step, extension, self.deadline).await;
+    }
+
+    async fn confirm_all(&self, proofs: &[Proof]) -> Result<bool, Error> {
+        for (parts, proofs) in self.parts.chunks(MAX_PARALLEL_SHARDS).zip(proofs.chunks(MAX_PARALLEL_SHARDS))
+        {
+            for reply in
+                join_all(parts.iter().zip(proofs).map(|(part, proof)| self.confirm(part, proof))).await
+            {
+                if !reply? {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    async fn confirm(&self, part: &Part, proof: &Proof) -> Result<bool, Error> {
+        let Proof::Ticket(ticket) = proof else { return Ok(false) };
+        let ranges = part.arc.map(|_| self.rows.ranges.clone()).unwrap_or_default();
+        let query =
+            AddedQuery::Confirm(Confirm::new(*ticket, &self.rows.writes[part.rows.clone()], ranges).into());
+        let (result, _) =
+            self.shards.added_query(Target::Shard(part.group, part.key_range), query, self.deadline).await?;
+        Ok(matches!(result, AnyResult::Added(AddedResult::Confirmed(true))))
+    }
 }

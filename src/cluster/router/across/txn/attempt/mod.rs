@@ -14,7 +14,10 @@
 //! answer `Prepared`, `Locked`, `Prepared` and `Prepared`. The attempt frees 3 and 4, waits for 2, and goes
 //! on with 3.
 
+mod read;
+
 use std::{
+    collections::BTreeMap,
     pin::pin,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -22,7 +25,7 @@ use std::{
 
 use futures_util::{
     FutureExt as _,
-    future::{Either, join_all, select},
+    future::{BoxFuture, Either, join_all, select},
 };
 use quoring_api::{
     command::{IdempotencyKey, Reply, WriteResult},
@@ -112,7 +115,9 @@ pub(super) struct Attempt<'a, S> {
     size: Size,
     covered: Vec<Covered>,
     found: Found,
-    locked: Locked,
+    locked: BTreeMap<TxnId, Locked>,
+    /// The lifetime of its locks, if it only reads.
+    lapse: Option<Duration>,
     ending: Ending,
 }
 
@@ -140,6 +145,7 @@ impl<'a, S: Participants> Attempt<'a, S> {
             covered,
             found,
             locked,
+            lapse: None,
             ending,
         }
     }
@@ -155,15 +161,27 @@ impl<'a, S: Participants> Attempt<'a, S> {
         permit: &Arc<OwnedSemaphorePermit>,
     ) -> Result<ExtendedDecision, Failure> {
         let decision = self.decide(parts, preview, claim, rounds).await;
-        if !self.locked.rows.is_empty() || !self.locked.arcs.is_empty() {
-            let work = finish::finish(self.shards.clone(), self.id, self.locked, self.ending, permit.clone());
+        if let Some(work) = self.release(permit) {
             match decision {
                 // The next attempt prepares in parallel again, and must not meet the locks of this one.
-                Err(Failure::Outdated) => timeout_at(self.deadline, work.boxed()).await.unwrap_or_default(),
-                _ => self.shards.spawn(work.boxed()),
+                Err(Failure::Outdated) => timeout_at(self.deadline, work).await.unwrap_or_default(),
+                _ => self.shards.spawn(work),
             }
         }
         decision
+    }
+
+    /// Returns the work that frees the attempt's locks, if it may have any.
+    fn release(&mut self, permit: &Arc<OwnedSemaphorePermit>) -> Option<BoxFuture<'static, ()>> {
+        let locked = Some(std::mem::take(&mut self.locked)).filter(|locked| !locked.is_empty())?;
+        let finish =
+            |(id, locked)| finish::finish(self.shards.clone(), id, locked, self.ending, permit.clone());
+        Some(join_all(locked.into_iter().map(finish)).map(drop).boxed())
+    }
+
+    /// Returns the id under which a part is locked.
+    fn id_in(&self, part: &Part) -> TxnId {
+        TxnId { home: self.lapse.map_or(self.id.home, |_| self.rows.position_in(part)), ..self.id }
     }
 
     async fn decide(
@@ -260,7 +278,9 @@ impl<'a, S: Participants> Attempt<'a, S> {
             let rows = self.rows.writes[part.rows.clone()].iter().map(|write| write.row.clone()).collect();
             let mut extension = Extension::default();
             (extension.arc, extension.is_retreat) = (part.arc, true);
-            steps.push(self.step(Step::Resolve { id: self.id, rows, is_committed: false }, extension));
+            steps.push(
+                self.step(Step::Resolve { id: self.id_in(part), rows, is_committed: false }, extension),
+            );
         }
         if join_all(steps).await.iter().all(|reply| matches!(reply, Ok((Reply::Step(StepReply::Done), ..)))) {
             return Ok(());
@@ -277,7 +297,9 @@ impl<'a, S: Participants> Attempt<'a, S> {
             let (writes, mut extension) =
                 (self.rows.writes[part.rows.clone()].to_vec(), self.rows.extension(part));
             extension.is_exclusive = manner == Manner::Exclusive;
-            match self.step(Step::Prepare { id: self.id, writes, age_ms }, extension).await? {
+            extension.lapse_ms =
+                self.lapse.filter(|_| self.shards.has_journals()).map(|lapse| lapse.as_millis() as u32);
+            match self.step(Step::Prepare { id: self.id_in(part), writes, age_ms }, extension).await? {
                 (Reply::Locked, ..)
                     if matches!(manner, Manner::Waits | Manner::Urgent) && Instant::now() < self.deadline => {
                 }
@@ -309,8 +331,9 @@ impl<'a, S: Participants> Attempt<'a, S> {
     }
 
     fn note_locked(&mut self, part: &Part) {
-        self.locked.arcs.extend(part.arc);
-        self.locked.rows.extend(self.rows.writes[part.rows.clone()].iter().map(|write| write.row.clone()));
+        let locked = self.locked.entry(self.id_in(part)).or_default();
+        locked.arcs.extend(part.arc);
+        locked.rows.extend(self.rows.writes[part.rows.clone()].iter().map(|write| write.row.clone()));
     }
 
     /// Takes the reply to a `Prepare`.
