@@ -39,6 +39,7 @@ use super::{
     codec::encode,
     disk_waits, list_views,
     metered::{MeteredView, Metering},
+    pages,
     shard::{LocalShards, ShardReplica, unavailable},
     view::ShardView,
     waiting,
@@ -269,6 +270,7 @@ pub(crate) async fn answer(
         // The gateway's vote is from before the wait.
         confirmation = None;
     }
+    let mut page = None;
     let as_of = match consistency {
         Consistency::Linearizable => {
             trace::enter(Phase::Confirm);
@@ -280,7 +282,10 @@ pub(crate) async fn answer(
                 Box::pin(group.commit_time(deadline)).await?;
             }
             if group.locks().has_rows() {
-                Box::pin(waiting::read((&group, epoch), query, deadline)).await?;
+                match query {
+                    Released(query) if pages::limit_of(query).is_some() => page = Some(query),
+                    _ => Box::pin(waiting::read((&group, epoch), query, deadline)).await?,
+                }
             }
             None
         }
@@ -319,16 +324,19 @@ pub(crate) async fn answer(
     };
     let journal = &group.holds().journal;
     let place = matches!(query, Added(AddedQuery::Read(read)) if read.needs_ticket).then(|| journal.place());
-    let evaluation = run_query(host, &group, key_range, query, now, deadline).await?;
-    let evaluation = match evaluation {
-        Some(reading) if reading.needs_time_commit => {
+    let read = || async {
+        let mut reading = run_query(host, &group, key_range, query, now, deadline).await?;
+        if reading.take_if(|reading| reading.needs_time_commit).is_some() {
             Box::pin(group.commit_time(deadline)).await?;
             // This state is later than the read barrier, so the read stays linearizable.
-            run_query(host, &group, key_range, query, Timestamp(0), deadline).await?
+            reading = run_query(host, &group, key_range, query, Timestamp(0), deadline).await?;
         }
-        evaluation => evaluation,
+        reading.ok_or(Error::WrongShard { epoch })
     };
-    let AnyReading { mut result, version, is_settled, .. } = evaluation.ok_or(Error::WrongShard { epoch })?;
+    let AnyReading { mut result, version, is_settled, .. } = match page {
+        Some(query) => Box::pin(pages::read((&group, epoch), query, deadline, read)).await?,
+        None => read().await?,
+    };
     match (query, &mut result) {
         (Released(Query::Changes(changes)), Released(QueryResult::Changes(ChangeReply::Page(_)))) => {
             group.watched_tables().note(&changes.scope.table, None);

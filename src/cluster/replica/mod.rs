@@ -16,6 +16,7 @@ pub mod local;
 pub mod locks;
 mod metered;
 pub(crate) mod news;
+mod pages;
 pub mod pins;
 pub(crate) mod prelude;
 pub mod recovery;

@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
     codec::encode,
-    locks::{Claim, ClaimKind, Wants},
+    locks::{Claim, ClaimKind, Release, Wants},
     shard::ShardReplica,
 };
 use crate::{
@@ -214,6 +214,14 @@ pub(super) async fn read(
         let ranges = facts::awaited_ranges(added).into_iter();
         releases.extend(ranges.flat_map(|range| group.locks().before_range(range)));
     }
+    until_released((group, epoch), releases, deadline).await
+}
+
+pub(super) async fn until_released(
+    (group, epoch): (&ShardReplica, Epoch),
+    releases: Vec<Release>,
+    deadline: Instant,
+) -> Result<(), Error> {
     let _wait = (!releases.is_empty()).then(Wait::begin);
     for mut release in releases {
         while timeout_at(deadline.min(Instant::now() + LEADER_CHECK_INTERVAL), release.changed())

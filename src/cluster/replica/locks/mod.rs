@@ -40,7 +40,7 @@ pub use self::row::SETTLE_AFTER;
 pub(super) use self::{
     queue::Claim,
     ranges::Wants,
-    row::{ClaimKind, Release},
+    row::{ClaimKind, Pending, Release},
 };
 use self::{
     ranges::Ranges,
@@ -175,13 +175,27 @@ impl Locks {
 
     /// Returns the locks that a linearizable query has to wait for. Call it after the read barrier.
     pub(super) fn before(&self, query: &Query) -> Vec<Release> {
+        self.find(query, |_, held| held.release())
+    }
+
+    /// Works as [`Self::before`], for a page of a list. The rows ascend.
+    pub(super) fn before_page(&self, query: &Query) -> Vec<Pending> {
+        self.find(query, |row, held| Pending {
+            position: held.position,
+            row: row.to_owned(),
+            stuck_at: held.since + queue::STUCK_AFTER,
+            release: held.release(),
+        })
+    }
+
+    fn find<T>(&self, query: &Query, take: fn(&str, &mut Held) -> T) -> Vec<T> {
         let (tables, from, to, prefix) = match query {
             Query::Cell { row, .. }
             | Query::Row { row, .. }
             | Query::Columns(Columns { row, .. })
-            | Query::Lock { row, .. } => return self.before_rows([row.as_str()]),
+            | Query::Lock { row, .. } => return self.find_rows([row.as_str()], take),
             Query::Snapshot(writes) => {
-                return self.before_rows(writes.iter().map(|write| write.row.as_str()));
+                return self.find_rows(writes.iter().map(|write| write.row.as_str()), take);
             }
             // A count that missed an acknowledged transaction would give its room to the next write.
             Query::Usage { rows, .. } => match &rows[..] {
@@ -191,7 +205,7 @@ impl Locks {
             // The log has a transaction's changes once they are resolved, under numbers that are new then.
             Query::Changes(query) if query.after.is_some() => return Vec::new(),
             Query::Changes(query) if query.scope.prefix.strip_suffix(END_OF_ROW) == Some(&query.prefix) => {
-                return self.before_rows([query.prefix.as_str()]);
+                return self.find_rows([query.prefix.as_str()], take);
             }
             Query::Changes(query) => {
                 (TableFilter::of(&query.scope.table), &*query.prefix, None, &*query.prefix)
@@ -213,20 +227,28 @@ impl Locks {
         let rows = table.rows.range_mut::<str, _>((Bound::Included(from), Bound::Unbounded));
         let rows =
             rows.take_while(|(name, _)| name.starts_with(prefix) && to.is_none_or(|to| name.as_str() < to));
-        rows.flat_map(|(_, row)| &mut row.held)
-            .filter(|held| held.tables.meets(tables))
-            .map(Held::release)
+        rows.flat_map(|(name, row)| row.held.iter_mut().map(move |held| (name, held)))
+            .filter(|(_, held)| held.tables.meets(tables))
+            .map(|(name, held)| take(name, held))
             .collect()
     }
 
     /// Works as [`Self::before`], for a query of these rows.
     pub(super) fn before_rows<'r>(&self, rows: impl IntoIterator<Item = &'r str>) -> Vec<Release> {
-        let (mut table, mut releases) = (self.table.lock(), Vec::new());
+        self.find_rows(rows, |_, held| held.release())
+    }
+
+    fn find_rows<'r, T>(
+        &self,
+        rows: impl IntoIterator<Item = &'r str>,
+        take: fn(&str, &mut Held) -> T,
+    ) -> Vec<T> {
+        let (mut table, mut found) = (self.table.lock(), Vec::new());
         for name in rows {
             let held = table.rows.get_mut(name).into_iter().flat_map(|row| &mut row.held);
-            releases.extend(held.map(Held::release));
+            found.extend(held.map(|held| take(name, held)));
         }
-        releases
+        found
     }
 
     /// Works as [`Self::before`], for a range of a transaction.

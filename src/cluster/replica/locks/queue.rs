@@ -27,7 +27,7 @@ const MAX_WAITING_ROWS: usize = 65_536;
 
 /// The age from which a lock counts as stuck. A write that waits for such a lock leaves the queues, so that
 /// it does not keep others from its other rows.
-const STUCK_AFTER: Duration = Duration::from_millis(500);
+pub(super) const STUCK_AFTER: Duration = Duration::from_millis(500);
 
 /// The age at which the leader settles an intent that holds up an urgent, older transaction.
 const HASTEN_AFTER: Duration = Duration::from_millis(150);

@@ -80,3 +80,17 @@ impl Held {
         self.released.get_or_insert_with(|| watch::Sender::new(())).subscribe()
     }
 }
+
+/// An intent within the bounds of a list.
+pub(in crate::cluster::replica) struct Pending {
+    pub(in crate::cluster::replica) position: Position,
+    pub(in crate::cluster::replica) row: String,
+    pub(in crate::cluster::replica) stuck_at: Instant,
+    pub(in crate::cluster::replica) release: Release,
+}
+
+impl Pending {
+    pub(in crate::cluster::replica) fn is_held(&self) -> bool {
+        self.release.has_changed().is_ok()
+    }
+}
