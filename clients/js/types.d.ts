@@ -155,7 +155,10 @@ export interface Selection extends Bounds {
 }
 
 export interface TransactOptions extends CallOptions {
-  /** The time for all runs, by default the client's `timeout`. A request that has begun gets at least 2 s. */
+  /**
+   * The time for all runs. A request that has begun gets at least 2 s. By default the client's `timeout` applies, and
+   * begins again whenever a function ahead in the line for the same key finishes.
+   */
   timeout?: Duration;
 }
 
@@ -290,7 +293,7 @@ export interface Transaction {
   delete(key: Key): void;
   touch(key: Key, ttl: Duration | null): void;
   /** Adds without reading, and so without a conflict. `transact` throws `Refused` if the sum breaks a bound. */
-  add(key: Key, by?: Integer, options?: { min?: Integer; max?: Integer }): void;
+  add(key: Key, by?: Integer, options?: { min?: Integer; max?: Integer; ttl?: Duration }): void;
   append(key: Key, value: Value): void;
 }
 

@@ -50,6 +50,28 @@ class PythonFunctions(WithClient):
         (names,) = db.txn(ops.list(table="ranged", values=False))
         self.assertEqual([row.name for row in names.rows], ["a", "c"])
 
+    def test_names_without_values(self):
+        def change(tx):
+            tx.delete("bare/a")
+            tx.add("bare/b")
+            tx.add("bare/d", ttl=60)
+            names = tx.keys("bare/")
+            tx.put("bare/d", tx.get("bare/d").text * 2)
+            return names, tx.keys("bare/", limit=1), tx.get("bare/b").text, [it.text for it in tx.list("bare/")]
+
+        self.db.batch(*(ops.put(f"bare/{name}", "7") for name in "abc"))
+        self.assertEqual(self.db.transact(change), (["bare/b", "bare/c", "bare/d"], ["bare/b"], "8", ["8", "7", "11"]))
+        self.db.transact(lambda tx: [tx.add(f"bare/{name}", ttl=60) for name in "ce"])
+        self.assertEqual([bool(it.expires_at) for it in self.db.list("bare/")], [False, False, True, True])
+
+    def test_a_plain_list_ends_at_its_limit(self):
+        names = [f"limited/{number:04}" for number in range(1100)]
+        self.db.batch(*(ops.put(name, "") for name in [*names, "limited/-/a"]))
+        self.assertEqual([it.key for it in self.db.list("limited/", delimiter="/", limit=1050)], names[:1050])
+        self.assertEqual(list(self.db.keys("limited/", delimiter="/", limit=2)), ["limited/-/", names[0]])
+        self.assertEqual([it.name for it in self.db.rows("kv", "limited/", reverse=True, limit=1)], names[-1:])
+        self.assertRaises(ValueError, list, self.db.keys(limit=0))
+
     def test_a_function_sees_what_its_commit_leaves(self):
         draw = random.Random(1)
 

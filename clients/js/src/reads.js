@@ -3,26 +3,30 @@
 // Answers arrive in any order, so each is compared with all earlier ones. A range's digest can then stand for the
 // cells and the smaller ranges within it.
 
-import { get } from "./cells.js";
 import { Conflict } from "./errors.js";
 import { Condition, ops } from "./ops.js";
 import { keyOf, Range } from "./ranges.js";
-import { MAX_TRANSACTION_ITEMS, outcomesOfTxn } from "./transactions.js";
-import { Entry } from "./values.js";
+import { MAX_RANGES } from "./source.js";
+import { MAX_TRANSACTION_ITEMS } from "./transactions.js";
 
 /** @typedef {import("./ranges.js").Cell} Cell */
 /** @typedef {import("./ranges.js").ListOperation} ListOperation */
 /** @typedef {import("../types.js").Entry} Stored */
 /** @typedef {import("../types.js").Row} Row */
 
-const MAX_RANGES = 100;
+/** @type {(condition: Condition) => string} Names the key or the range of a condition. */
+export const subjectOf = ({ members }) => JSON.stringify({ ...members, version: undefined, digest: undefined });
 
 /** @type {(cell: Cell) => string} */
 export const idOf = (cell) => JSON.stringify(cell);
 
+/** @type {(cells: { cell: Cell, version: bigint }[], ranges: { condition: Condition }[]) => Condition[]} */
+const conditionsOn = (cells, ranges) => [
+  ...cells.map(({ cell, version }) => ops.ifVersion(keyOf(cell), version)),
+  ...ranges.map(({ condition }) => condition),
+];
+
 export class Reads {
-  /** Each request shows one instant. */
-  requests = 0;
   /** @type {Conflict | null} Set once two answers have contradicted each other. */
   conflict = null;
   /** @type {Map<string, { cell: Cell, version: bigint }>} An absent cell has version 0. */
@@ -37,16 +41,23 @@ export class Reads {
   #lists = new Map();
   /** @type {{ cells: Cell[], entries: Promise<(Stored | null)[]> } | null} */
   #unsent = null;
-  #view;
+  #source;
 
-  /** @param {import("./view.js").View} view */
-  constructor(view) {
-    this.#view = view;
+  /** @param {import("./source.js").Source} source */
+  constructor(source) {
+    this.#source = source;
+  }
+
+  /** @type {(written: Cell[]) => Condition[]} Returns the conditions that a commit of these cells makes false. */
+  changedBy(written) {
+    const ids = new Set(written.map(idOf));
+    const cells = this.#single.filter(({ cell }) => ids.has(idOf(cell)));
+    const ranges = this.#ranges.filter(({ range }) => written.some((cell) => range.has(cell)));
+    return conditionsOn(cells, ranges);
   }
 
   conditions() {
-    const onCells = this.#single.map(({ cell, version }) => ops.ifVersion(keyOf(cell), version));
-    return [...onCells, ...this.#ranges.map(({ condition }) => condition)];
+    return conditionsOn(this.#single, this.#ranges);
   }
 
   /** @type {(cell: Cell) => bigint | undefined} Returns `undefined` if no read has covered the cell. */
@@ -78,11 +89,7 @@ export class Reads {
   /** @type {(cells: Cell[]) => Promise<(Stored | null)[]>} */
   async #fetchCells(cells) {
     this.#unsent = null;
-    this.requests++;
-    const entries =
-      cells.length === 1
-        ? [await get(this.#view, keyOf(cells[0]), undefined)]
-        : (await outcomesOfTxn(this.#view, cells.map(ops.get), {})).map((it, at) => it && new Entry(cells[at][1], it));
+    const entries = await this.#source.cells(cells);
     const found = cells.map((cell, at) => ({ cell, version: entries[at]?.version ?? 0n }));
     const added = found.filter(({ cell }) => this.versionOf(cell) === undefined);
     this.#accept(found, [...this.#single, ...added], this.#ranges);
@@ -91,8 +98,7 @@ export class Reads {
 
   /** @param {ListOperation} list */
   async #fetchRows(list) {
-    this.requests++;
-    const result = (await outcomesOfTxn(this.#view, [list], {}))[0] ?? {};
+    const result = await this.#source.list(list);
     const [rows, range] = [list.rowsIn(result), new Range(list.bounds)];
     if (result.more && list.reverse) range.from = rows[rows.length - 1].name;
     else if (result.more) range.to = `${rows[rows.length - 1].name}\0`;

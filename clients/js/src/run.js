@@ -25,10 +25,15 @@ export class Run {
   #hasEnded = false;
   #maxValue;
 
-  /** @param {import("./view.js").View} view */
-  constructor(view) {
-    this.reads = new Reads(view);
-    this.#maxValue = view.connection.maxValue;
+  /** @param {import("./source.js").Source} source */
+  constructor(source) {
+    this.source = source;
+    this.reads = new Reads(source);
+    this.#maxValue = source.view.connection.maxValue;
+  }
+
+  get written() {
+    return Array.from(this.#writes.values(), ([{ key }]) => cellOf(key));
   }
 
   /**
@@ -81,7 +86,7 @@ export class Run {
       },
       delete: (key) => this.#write(ops.delete(key)),
       touch: (key, ttl) => this.#write(ops.touch(key, ttl)),
-      add: (key, by, options = {}) => this.#write(ops.add(key, by, checks.options(options, ["min", "max"]))),
+      add: (key, by, options = {}) => this.#write(ops.add(key, by, checks.options(options, ["min", "max", "ttl"]))),
       append: (key, value) => this.#write(ops.append(key, value)),
     };
     checks.refuseSurplus(tx, ARGUMENTS);

@@ -26,6 +26,7 @@ export function keepingLifetime(writes, put, wasRead) {
   let exists = at >= 0 ? writes[at].kind === "put" : wasRead;
   const touches = [];
   for (const write of writes.slice(at + 1)) {
+    if (write.kind === "add" && !exists && write.options.ttl) put.options = { ttl: write.options.ttl };
     if (write.kind !== "touch") exists = true;
     else if (exists) touches.push(write);
   }

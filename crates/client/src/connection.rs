@@ -23,6 +23,7 @@ use super::{
     authorization::Authorization,
     births::Births,
     consistency,
+    function::Lines,
     identity::{CLUSTER, CONFIRM_INTERVAL, Identity, REFUSED_INTERVAL},
     leaders::Leaders,
     liveness::{FIRST_PROBE_DELAY, Liveness},
@@ -83,6 +84,7 @@ pub struct Client {
     /// Set for a client that has discovered addresses.
     pub(super) identity: Option<Arc<Identity>>,
     pub(super) births: Arc<Births>,
+    pub(super) lines: Arc<Lines>,
 }
 
 #[derive(Debug)]
@@ -129,6 +131,7 @@ impl Client {
         Self {
             shared: Arc::new(shared),
             authorization: None,
+            lines: Arc::default(),
             attempt_timeout: None,
             failover_window: Duration::MAX,
             consistency: None,

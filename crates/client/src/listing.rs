@@ -47,7 +47,7 @@ pub enum RangeCondition {
 }
 
 /// A range of the rows of a table, or else of flat keys.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(super) struct RangeJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) table: Option<String>,

@@ -23,9 +23,14 @@ class Unequal extends Error {
   name = "Unequal";
 }
 
+function transact({ steps, fenced }) {
+  let runs = 0;
+  return (fenced ? held : db).transact((tx) => takeSteps(tx, steps, ++runs));
+}
+
 async function takeSteps(tx, steps, run) {
   const seen = [];
-  for (const { do: step, key, value, prefix, limit, reverse, ttl, runs, count } of steps) {
+  for (const { do: step, key, value, prefix, limit, reverse, ttl, runs, count, steps: inner } of steps) {
     if (step === "stop_at" && seen.at(-1).length >= count) break;
     await {
       get: async () => seen.push(shown((await tx.get(key))?.value ?? null)),
@@ -34,6 +39,7 @@ async function takeSteps(tx, steps, run) {
       delete: () => tx.delete(key),
       increment: async () => tx.put(key, `${((await tx.get(key))?.number ?? 0n) + 1n}`),
       outside: () => run <= runs && (value === null ? db.delete(key) : db.put(key, bytesOf(value))),
+      nested: () => run <= runs && transact({ steps: inner }),
       stop_at() {},
       compare() {
         if (JSON.stringify(seen.at(-1)) !== JSON.stringify(seen.at(-2))) throw new Unequal("two reads differ");
@@ -66,9 +72,17 @@ const calls = {
     const [result] = await db.txn(ops.ifVersion(key, BigInt(version)), ops.put(key, bytesOf(value)));
     return `${result.version}`;
   },
-  transact({ steps, fenced }) {
-    let runs = 0;
-    return (fenced ? held : db).transact((tx) => takeSteps(tx, steps, ++runs));
+  transact,
+  crowd({ functions, seconds = 0 }) {
+    const until = performance.now() + 1000 * seconds;
+    const unlessConflict = (error) => (error.name === "Conflict" ? { runs: null } : Promise.reject(error));
+    async function repeat(steps) {
+      const runs = [];
+      do runs.push((await transact({ steps }).catch(unlessConflict)).runs);
+      while (performance.now() < until);
+      return runs;
+    }
+    return Promise.all(functions.map(repeat));
   },
   async list({ prefix }) {
     const keys = [];

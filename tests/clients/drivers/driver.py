@@ -6,6 +6,7 @@ import json
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import python_loads
 import quoring
@@ -95,6 +96,8 @@ class Driver:
                         tx.put(key, str(entry.number + 1 if entry else 1))
                     case "outside" if runs <= step["runs"]:
                         await (self.delete(key) if value is None else self.put(key, value))
+                    case "nested" if runs <= step["runs"]:
+                        await self.transact(step["steps"])
                     case "stop_at" if len(seen[-1]) >= step["count"]:
                         break
                     case "compare" if seen[-1] != seen[-2]:
@@ -104,6 +107,23 @@ class Driver:
         owner = self.held if fenced else self.db
         seen = await done(owner.transact((lambda tx: finish(function(tx))) if IS_BLOCKING else function))
         return {"runs": runs, "seen": seen}
+
+    async def crowd(self, functions, seconds=0):
+        until = time.monotonic() + seconds
+
+        async def repeat(steps):
+            runs = []
+            while not runs or time.monotonic() < until:
+                try:
+                    runs.append((await self.transact(steps))["runs"])
+                except quoring.Conflict:
+                    runs.append(None)
+            return runs
+
+        if not IS_BLOCKING:
+            return await asyncio.gather(*map(repeat, functions))
+        with ThreadPoolExecutor(len(functions)) as pool:
+            return [*pool.map(lambda steps: finish(repeat(steps)), functions)]
 
     async def watch(self, prefix):
         self.events = self.db.watch(prefix)

@@ -93,6 +93,7 @@ class Transaction(_Facade[AsyncTransaction]):
     get = _blocking(AsyncTransaction.get)
     get_many = _blocking(AsyncTransaction.get_many)
     list = _blocking(AsyncTransaction.list)
+    keys = _blocking(AsyncTransaction.keys)
     rows = _blocking(AsyncTransaction.rows)
     put = _buffering(AsyncTransaction.put)
     delete = _buffering(AsyncTransaction.delete)

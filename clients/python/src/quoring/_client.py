@@ -147,7 +147,8 @@ class AsyncClient(Lists):
         If what the function has read changes before the commit, it runs again, so it should have no other effects.
         An exception applies nothing. Like a result, it reaches the caller only if all reads were true at one instant.
 
-        Raises `Conflict` if no run succeeds within `timeout`, which is by default the client's.
+        Raises `Conflict` if no run succeeds within `timeout`. Without one, the client's timeout applies, and begins
+        again whenever a function ahead in the line for the same key finishes.
         """
         return await transact(self, function, timeout)
 

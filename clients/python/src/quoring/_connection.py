@@ -42,6 +42,7 @@ from ._nodes import PROBE_DELAY_SECONDS, Node, parse_url
 from ._process import pass_on_interruption, process
 from ._runtime import CONNECT_SECONDS, Home, NoAnswer, Response, Runtime, clock
 from ._slots import SLOT_HEADER, Slot, Slots
+from ._turns import Lines
 from .errors import ForeignAnswer, OutcomeUnknown, QuoringError, Unavailable
 
 log = logging.getLogger("quoring")
@@ -180,6 +181,7 @@ class Connection:
         self.current = self.nodes[0]
         self._lanes = {lane: Gate(self.runtime, places) for lane, places in self._places.items()}
         self._turns: weakref.WeakKeyDictionary[object, Gate] = weakref.WeakKeyDictionary()
+        self.lines = Lines(self.runtime)
         self._cancel_discovery: Callable[[], object] = lambda: None
 
     def settle(self, is_call: bool = True) -> None:

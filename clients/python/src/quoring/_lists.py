@@ -1,6 +1,7 @@
 """Lists, which fetch their own pages, and calls about a range of names.
 
 A range has the names that begin with `prefix`, from `start` on and before `end`. A list is not a snapshot.
+Its `limit` is the most items that it yields.
 """
 
 from __future__ import annotations
@@ -13,14 +14,22 @@ from ._connection import Request, parse, unknown
 from ._values import Deleted, Entry, Members, Row, entry_of, row_in
 from .errors import QuoringError
 
+PAGE_ITEMS = 1_000
+
 
 def _path(table: str | None) -> str:
     return "/kv" if table is None else f"/data/{_checks.segment(_checks.name(table, 'a table'))}"
 
 
 class Lists(Cells):
-    def _by_name(
-        self, table: str | None, bounds: dict[str, str | None], reverse: bool, delimiter: str | None, values: bool
+    async def _by_name(
+        self,
+        table: str | None,
+        bounds: dict[str, str | None],
+        reverse: bool,
+        delimiter: str | None,
+        limit: int | None,
+        values: bool,
     ) -> AsyncIterator[Members]:
         query = {
             **bounds,
@@ -30,7 +39,16 @@ class Lists(Cells):
             "delimiter": None if delimiter is None else _checks.name(delimiter, "delimiter"),
             "values": "true" if values else "false",
         }
-        return self._pages(_path(table), query)
+        left = None if limit is None else _checks.integer(limit, "limit", 1)
+        query["limit"] = None if left is None else str(min(left, PAGE_ITEMS))
+        async for page in self._pages(_path(table), query):
+            yield page
+            if left is not None:
+                # Only a list of names shows the folders.
+                left -= len(page["keys" if table is None else "rows"]) + len([] if values else page.get("prefixes", []))
+                if left <= 0:
+                    return
+                query["limit"] = str(min(left, PAGE_ITEMS))
 
     async def list(
         self,
@@ -40,9 +58,11 @@ class Lists(Cells):
         end: str | None = None,
         reverse: bool = False,
         delimiter: str | None = None,
+        limit: int | None = None,
     ) -> AsyncIterator[Entry]:
         """Yields flat keys with their values, by name. With a `delimiter`, it leaves out the keys in folders."""
-        async for page in self._by_name(None, _checks.bounds(prefix, start, end), reverse, delimiter, values=True):
+        bounds = _checks.bounds(prefix, start, end)
+        async for page in self._by_name(None, bounds, reverse, delimiter, limit, values=True):
             for cell in page["keys"]:
                 yield entry_of(cell["key"], cell)
 
@@ -55,22 +75,31 @@ class Lists(Cells):
         end: str | None = None,
         reverse: bool = False,
         delimiter: str | None = None,
+        limit: int | None = None,
     ) -> AsyncIterator[str]:
         """Yields the names of flat keys, or of a table's rows, in order.
 
         A name that has the `delimiter` after the prefix is cut behind it, and stands once for its whole folder.
         """
-        async for page in self._by_name(table, _checks.bounds(prefix, start, end), reverse, delimiter, values=False):
+        bounds = _checks.bounds(prefix, start, end)
+        async for page in self._by_name(table, bounds, reverse, delimiter, limit, values=False):
             names = [item["key"] for item in page["keys"]] if table is None else [item["row"] for item in page["rows"]]
             for name in sorted(names + page.get("prefixes", []), reverse=reverse):
                 yield name
 
     async def rows(
-        self, table: str, prefix: str = "", *, start: str | None = None, end: str | None = None, reverse: bool = False
+        self,
+        table: str,
+        prefix: str = "",
+        *,
+        start: str | None = None,
+        end: str | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
     ) -> AsyncIterator[Row]:
         """Yields the rows of a table with their columns, by name."""
         _checks.name(table, "a table")
-        async for page in self._by_name(table, _checks.bounds(prefix, start, end), reverse, None, values=True):
+        async for page in self._by_name(table, _checks.bounds(prefix, start, end), reverse, None, limit, values=True):
             for item in page["rows"]:
                 name = item["row"]
                 if not item.get("too_large"):

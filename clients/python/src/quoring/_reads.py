@@ -4,28 +4,30 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Collection, Hashable, Iterator
 
 from . import _checks, ops
 from ._checks import FLAT_COLUMN, FLAT_TABLE
+from ._source import MAX_RANGES, Source
 from ._transactions import MAX_TRANSACTION_ITEMS
 from ._values import Cell, Entry, Key, Members, entry_of, result_of
 from .errors import Conflict
 from .ops import Condition, Operation
 
-MAX_RANGES = 100
 _LATE_USE = "this transaction has ended; use it only while its function runs, and await all tasks that use it"
 
-Send = Callable[[Sequence[Condition | Operation]], Awaitable[list[Members]]]
+
+def subject_of(condition: Condition) -> tuple[tuple[str, object], ...]:
+    """Returns the members that name the key or the range of a condition."""
+    return tuple(item for item in condition.members.items() if item[0] not in ("digest", "version"))
 
 
 class Outdated(Conflict):
     """Ends a run that has read something that has changed since."""
 
     def __init__(self, failed: Condition) -> None:
-        what = {name: value for name, value in failed.members.items() if name not in ("digest", "version")}
-        super().__init__(f"{what} has changed")
-        self.failed = failed
+        super().__init__(f"{dict(subject_of(failed))} has changed")
+        self.failed = self.condition = failed
 
 
 def cell_of(key: Key) -> Cell:
@@ -69,23 +71,30 @@ class Span:
 
 
 class Reads:
-    def __init__(self, send: Send, fences: int) -> None:
+    def __init__(self, source: Source, fences: int) -> None:
         self.cells: dict[Cell, Entry | None] = {}
-        self.answers = 0
+        self.source = source
         self.failure: Exception | None = None
         """Why the run cannot commit, even if its function has caught this error."""
         self.has_ended = False
         self._under_way = 0
-        self._versions: list[Condition] = []
+        self._versions: dict[Cell, Condition] = {}
         self._digests: dict[Span, Condition] = {}
-        self._send = send
+        self._bare: set[Cell] = set()
+        """The cells that were listed without their values."""
         self._max_conditions = MAX_TRANSACTION_ITEMS - fences
-        self._lists: dict[tuple[Span, bool, int | None], Span] = {}
+        self._lists: dict[tuple[Span, bool, int | None, bool], Span] = {}
         """The part of its range that each list has read."""
 
     @property
     def conditions(self) -> list[Condition]:
-        return [*self._versions, *self._digests.values()]
+        return [*self._versions.values(), *self._digests.values()]
+
+    def changed_by(self, written: Collection[Cell]) -> dict[Hashable, Condition]:
+        """Returns the conditions that a commit of these writes makes false, by their subjects."""
+        conditions = [self._versions[cell] for cell in written if cell in self._versions]
+        conditions += [digest for span, digest in self._digests.items() if any(cell in span for cell in written)]
+        return {subject_of(condition): condition for condition in conditions}
 
     def check_running(self) -> None:
         if self.has_ended:
@@ -112,45 +121,46 @@ class Reads:
     async def _ask(self, operations: list[Operation]) -> list[Members]:
         self._under_way += 1
         try:
-            results = await self._send(operations)
+            results = await self.source.read(operations)
         finally:
             self._under_way -= 1
         # Other tasks of the function may have read or failed meanwhile.
         self.check_running()
-        if len(self.conditions) + len(operations) > self._max_conditions:
+        if len(self._versions) + len(self._digests) + len(operations) > self._max_conditions:
             raise ValueError(f"a function may read {self._max_conditions:,} keys and ranges; a list counts as one")
-        self.answers += 1
         return results
 
     def _knows(self, cell: Cell) -> bool:
         return cell in self.cells or any(cell in span for span in self._digests)
 
-    def _note(self, cell: Cell, entry: Entry | None) -> None:
+    def _note(self, cell: Cell, entry: Entry | None, has_value: bool = True) -> None:
         earlier = self.cells.get(cell)
         if self._knows(cell) and (earlier and earlier.version) != (entry and entry.version):
             raise Outdated(_unchanged(cell, earlier))
-        self.cells.setdefault(cell, entry)
+        if cell not in self.cells or cell in self._bare:
+            self.cells[cell] = entry
+            (self._bare.discard if has_value or entry is None else self._bare.add)(cell)
 
     async def fetch(self, cells: list[Cell]) -> None:
         """Reads those of the cells that are not known yet."""
         with self._noting_failure():
-            unknown = [cell for cell in dict.fromkeys(cells) if not self._knows(cell)]
+            unknown = [cell for cell in dict.fromkeys(cells) if cell in self._bare or not self._knows(cell)]
             results = await self._ask([ops.get(cell) for cell in unknown]) if unknown else []
             for cell, result in zip(unknown, results, strict=True):
                 entry = entry_of(cell.row, result) if result["status"] == 200 else None
                 if not self._knows(cell):
-                    self._versions.append(_unchanged(cell, entry))
+                    self._versions[cell] = _unchanged(cell, entry)
                 self._note(cell, entry)
 
-    async def scan(self, span: Span, reverse: bool, limit: int | None) -> Span:
+    async def scan(self, span: Span, reverse: bool, limit: int | None, values: bool) -> Span:
         """Reads a range, and returns the part of it whose cells are known now."""
         with self._noting_failure():
-            if known := self._lists.get((span, reverse, limit)):
+            if known := self._lists.get((span, reverse, limit, values)):
                 return known
-            if span in self._lists.values():
+            if span in self._lists.values() and not (values and self._bare):
                 return span
             bounds = dataclasses.asdict(span)
-            (members,) = await self._ask([ops.list(**bounds, reverse=reverse, limit=limit)])
+            (members,) = await self._ask([ops.list(**bounds, reverse=reverse, limit=limit, values=values)])
             result, known = result_of(members), span
             found = {Cell(FLAT_TABLE, entry.key, FLAT_COLUMN): entry for entry in result.entries}
             for row in result.rows:
@@ -159,9 +169,9 @@ class Reads:
                 last = next(reversed(found)).row
                 known = dataclasses.replace(span, start=last) if reverse else dataclasses.replace(span, end=last + "\0")
             for cell in [*found, *(cell for cell in self.cells if cell in known)]:
-                self._note(cell, found.get(cell))
+                self._note(cell, found.get(cell), values)
             self._note_digest(known, ops.if_digest(**bounds, digest=result.digest))
-            self._lists[span, reverse, limit] = known
+            self._lists[span, reverse, limit, values] = known
             return known
 
     def _note_digest(self, span: Span, digest: Condition) -> None:

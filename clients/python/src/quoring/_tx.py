@@ -46,6 +46,20 @@ class AsyncTransaction:
         """Returns flat keys by name. With a `limit`, changes beyond the part that it reads are no conflict."""
         return [row.columns[_checks.FLAT_COLUMN] for row in await self._rows(None, prefix, start, end, reverse, limit)]
 
+    async def keys(
+        self,
+        prefix: str = "",
+        *,
+        table: str | None = None,
+        start: str | None = None,
+        end: str | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> builtins.list[str]:
+        """Works as `list`, for the names of flat keys or of a table's rows. It fetches no values."""
+        table = None if table is None else _checks.name(table, "a table")
+        return [row.name for row in await self._rows(table, prefix, start, end, reverse, limit, values=False)]
+
     async def rows(
         self,
         table: str,
@@ -60,7 +74,14 @@ class AsyncTransaction:
         return await self._rows(_checks.name(table, "a table"), prefix, start, end, reverse, limit)
 
     async def _rows(
-        self, table: str | None, prefix: str, start: str | None, end: str | None, reverse: bool, limit: int | None
+        self,
+        table: str | None,
+        prefix: str,
+        start: str | None,
+        end: str | None,
+        reverse: bool,
+        limit: int | None,
+        values: bool = True,
     ) -> builtins.list[Row]:
         bounds = _checks.bounds(prefix, start, end)
         span = Span(table, bounds["prefix"] or "", bounds["from"] or "", bounds["to"])
@@ -70,13 +91,14 @@ class AsyncTransaction:
             deleted = {cell.row for cell, own in writes.by_cell.items() if any(write.kind == "delete" for write in own)}
             wanted = _checks.integer(limit, "limit", 1, _checks.MAX_RANGE_CELLS) + len(deleted)
             wanted = wanted if wanted <= _checks.MAX_RANGE_CELLS else None
-        known, stored = await self._reads.scan(span, _checks.flag(reverse, "reverse"), wanted), self._reads.cells
+        known = await self._reads.scan(span, _checks.flag(reverse, "reverse"), wanted, values)
+        stored = self._reads.cells
         cells = sorted((cell for cell in {*stored, *writes.by_cell} if cell in known), reverse=reverse)
         rows: builtins.list[Row] = []
         for name, row in itertools.groupby(cells, lambda cell: cell.row):
             if len(rows) == limit:
                 break
-            entries = ((cell.column, writes.applied_to(cell, stored.get(cell))) for cell in sorted(row))
+            entries = ((cell.column, writes.applied_to(cell, stored.get(cell), values)) for cell in sorted(row))
             if columns := {column: entry for column, entry in entries if entry}:
                 rows.append(Row(name, columns))
         return rows
@@ -115,9 +137,14 @@ class AsyncTransaction:
         """Gives a cell a new TTL, or with `None` removes its TTL, if the cell exists."""
         self._buffer(ops.touch(key, ttl))
 
-    def add(self, key: Key, by: int = 1, *, min: int | None = None, max: int | None = None) -> None:
-        """Adds to a number without reading it. If the sum breaks a bound, `transact` raises `Refused`."""
-        self._buffer(ops.add(key, by, min=min, max=max))
+    def add(
+        self, key: Key, by: int = 1, *, min: int | None = None, max: int | None = None, ttl: Duration | None = None
+    ) -> None:
+        """Adds to a number without reading it. If the sum breaks a bound, `transact` raises `Refused`.
+
+        `ttl` applies only to a new cell.
+        """
+        self._buffer(ops.add(key, by, min=min, max=max, ttl=ttl))
 
     def append(self, key: Key, value: Value) -> None:
         """Appends to a value without reading it."""

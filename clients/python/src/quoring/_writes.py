@@ -57,6 +57,8 @@ class Writes:
         for write in self.by_cell.get(cell, ()):
             if write.kind in _REPLACING:
                 put.options, touch = write.options, None
+            elif write.kind == "add" and not exists and "ttl" in write.options:
+                put.options = {"ttl": write.options["ttl"]}
             if write.kind != "touch":
                 exists = write.kind != "delete"
             elif exists:
@@ -69,7 +71,7 @@ class Writes:
         """Returns whether the stored value of a cell does not matter any more."""
         return cell in self.by_cell and self.by_cell[cell][0].kind in _REPLACING
 
-    def applied_to(self, cell: Cell, stored: Entry | None) -> Entry | None:
+    def applied_to(self, cell: Cell, stored: Entry | None, has_value: bool = True) -> Entry | None:
         """Returns a copy of a cell with the function's writes."""
         entry = stored and dataclasses.replace(stored)
         for write in self.by_cell.get(cell, ()):
@@ -82,7 +84,8 @@ class Writes:
             elif write.kind == "touch":
                 entry = entry and dataclasses.replace(entry, expires_at=_expiry(write, stored))
             elif write.kind == "add":
-                value, entry = _sum(entry, write), entry or Entry(cell.row, b"", 0, "text/plain")
+                value = _sum(entry, write) if has_value else b""
+                entry = entry or Entry(cell.row, b"", 0, "text/plain", _expiry(write, None))
                 entry.value, entry.version = value, 0
             else:
                 entry = entry or Entry(cell.row, b"", 0, write.content_type)

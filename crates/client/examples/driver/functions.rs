@@ -1,9 +1,12 @@
-//! The command `transact`, whose function takes a list of steps.
+//! The commands `transact` and `crowd`, whose functions take lists of steps.
+
+use std::time::{Duration, Instant};
 
 use quoring_client::{
-    Client, ListOptions, ListOrder, LockGuard, Names, Tx, TxPutOptions,
+    Client, Error, ListOptions, ListOrder, LockGuard, Names, Tx, TxPutOptions,
     serde_json::{Value, json},
 };
+use tokio::task::LocalSet;
 
 use super::{Command, Outcome, shown, unless_missing};
 
@@ -23,6 +26,29 @@ pub(super) async fn run(client: &Client, guard: Option<&LockGuard>, command: &Co
         false => client.transact_with(function).await?,
     };
     Ok(json!({"runs": runs, "seen": seen}))
+}
+
+pub(super) async fn crowd(client: &Client, command: &Command) -> Outcome {
+    let until = Instant::now() + Duration::from_secs_f64(command.0["seconds"].as_f64().unwrap_or(0.0));
+    let (tasks, mut all) = (LocalSet::new(), Vec::new());
+    let begin = |steps| tasks.spawn_local(repeat(client.clone(), Command(json!({"steps": steps})), until));
+    let callers: Vec<_> =
+        command.0["functions"].as_array().ok_or("no functions")?.iter().map(begin).collect();
+    for caller in callers {
+        all.push(tasks.run_until(caller).await??);
+    }
+    Ok(all.into())
+}
+
+async fn repeat(client: Client, command: Command, until: Instant) -> Outcome {
+    let mut runs = Vec::new();
+    while runs.is_empty() || Instant::now() < until {
+        runs.push(match run(&client, None, &command).await {
+            Err(error) if error.downcast_ref().is_some_and(Error::is_precondition_failed) => Value::Null,
+            result => result?["runs"].take(),
+        });
+    }
+    Ok(runs.into())
 }
 
 async fn take_steps(client: &Client, tx: Tx, steps: &[Value], run: u64) -> Outcome<Vec<Value>> {
@@ -54,7 +80,8 @@ async fn take_steps(client: &Client, tx: Tx, steps: &[Value], run: u64) -> Outco
                 let number = tx.get(key).await?.map_or(Some(0), |got| got.number()).ok_or("no number")?;
                 tx.put(key, (number + 1).to_string().into())?;
             }
-            "outside" if Some(run) > step.0["runs"].as_u64() => {}
+            "outside" | "nested" if Some(run) > step.0["runs"].as_u64() => {}
+            "nested" => Box::pin(self::run(client, None, &step)).await.map(drop)?,
             "outside" if step.0["value"].is_null() => unless_missing(client.delete(key).await).map(drop)?,
             "outside" => client.put(key, step.value()).await.map(drop)?,
             "stop_at" => {

@@ -182,6 +182,7 @@ impl Driver {
                 let put = Transaction::new().then(BatchOp::put(command.key(), command.value()));
                 self.guard.as_ref().ok_or("no lock")?.transact(&put).await?;
             }
+            "crowd" => return functions::crowd(&client, command).await,
             "transact" => return functions::run(&client, self.guard.as_ref(), command).await,
             "until_lost" => drop(self.guard.as_ref().ok_or("no lock")?.lost().await),
             "unlock" => self.guard.take().ok_or("no lock")?.release().await?,

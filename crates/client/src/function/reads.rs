@@ -77,6 +77,13 @@ struct Listed {
     has_values: bool,
 }
 
+/// What a condition is about.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Subject {
+    Cell(CellName),
+    Range(RangeJson),
+}
+
 /// Two reads have shown different states of a cell.
 pub(super) struct Contradiction;
 
@@ -87,7 +94,6 @@ pub(super) struct Reads {
     /// The versions of the cells that no list covers; 0 for an absent cell.
     single: BTreeMap<CellName, Version>,
     lists: Vec<Listed>,
-    pub(super) requests: usize,
 }
 
 impl Reads {
@@ -157,6 +163,21 @@ impl Reads {
         self.single.len()
             + self.lists.len()
             + cells.iter().filter(|cell| self.version(cell).is_none()).count()
+    }
+
+    /// Returns the subjects of the conditions that a commit of these writes makes false.
+    pub(super) fn changed_by<V>(&self, writes: &BTreeMap<CellName, V>) -> Vec<Subject> {
+        let cells = writes.keys().filter(|cell| self.single.contains_key(*cell)).cloned().map(Subject::Cell);
+        let lists = self.lists.iter().filter(|list| list.span.among(writes).next().is_some());
+        cells.chain(lists.map(|list| Subject::Range(list.bounds.clone()))).collect()
+    }
+
+    /// Returns the subject of the condition with this index.
+    pub(super) fn subject(&self, index: usize) -> Option<Subject> {
+        match self.single.keys().nth(index) {
+            Some(cell) => Some(Subject::Cell(cell.clone())),
+            None => Some(Subject::Range(self.lists.get(index - self.single.len())?.bounds.clone())),
+        }
     }
 
     pub(super) fn add_conditions(&self, mut transaction: Transaction) -> Transaction {

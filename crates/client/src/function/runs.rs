@@ -8,17 +8,17 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     pin::pin,
     task::Poll,
-    time::Duration,
 };
 
 use quoring_api::error::Outcome;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::tx::{Run, Tx};
-use crate::{Client, Error, FailedItem, LockGuard, Lost, Transaction, retry::LONGEST_PAUSE};
-
-/// The pause after a first conflict is up to this long, or as long as a run. It doubles with each conflict.
-const FIRST_CONFLICT_PAUSE: Duration = Duration::from_millis(2);
+use super::{
+    rivalry::Rivalry,
+    source::Source,
+    tx::{Run, Tx},
+};
+use crate::{Client, Error, FailedItem, LockGuard, Lost, Transaction};
 
 /// Ends a run even if its call is cancelled.
 struct Ending(Tx);
@@ -40,6 +40,9 @@ impl Client {
     /// All runs share the client's [timeout](crate::Builder::timeout), at which the function is dropped. If
     /// it has had conflicts, the error is [`Error::is_precondition_failed`]. A commit that has begun gets a
     /// timeout of its own to learn its outcome, and otherwise is [`Error::may_have_been_applied`].
+    ///
+    /// Functions of one client that change what they both read take turns. While a function waits, its timeout
+    /// begins again whenever a function ahead of it finishes.
     ///
     /// ```no_run
     /// # use quoring_client::{Client, Error, Key, ListOptions, Names};
@@ -71,10 +74,18 @@ impl Client {
         E: From<Error>,
         F: Future<Output = Result<T, E>>,
     {
-        let deadline = Instant::now() + self.timeout();
-        let (mut conflicts, mut fastest) = (0_u32, LONGEST_PAUSE);
+        let (mut deadline, mut rivalry) = (Instant::now() + self.timeout(), Rivalry::new(&self.lines));
+        let (mut source, mut has_writes) = (Source::default(), false);
         loop {
-            let (began, tx) = (Instant::now(), Ending(Tx::begin(self)));
+            if rivalry.conflicts > 0 {
+                rivalry.began = Instant::now();
+                let Ok(fetched) = timeout_at(deadline, Box::pin(source.fetch_again(self, has_writes))).await
+                else {
+                    break;
+                };
+                source = fetched?;
+            }
+            let tx = Ending(Tx::begin(self, source));
             let mut running = pin!(async { function(tx.0.clone()).await });
             let caught =
                 poll_fn(|context| match catch_unwind(AssertUnwindSafe(|| running.as_mut().poll(context))) {
@@ -83,31 +94,49 @@ impl Client {
                 });
             let Ok(result) = timeout_at(deadline, caught).await else { break };
             let has_succeeded = matches!(result, Ok(Ok(_)));
-            match Box::pin(self.conclude(tx.0.end(), has_succeeded, fence)).await {
-                Ok(()) => return result.unwrap_or_else(|panic| resume_unwind(panic)),
-                Err(error) if error.may_have_been_applied() => return Err(error.into()),
-                Err(error) if fence.is_some() && error.failed() == Some(FailedItem::Condition(0)) => {
-                    return Err(Error::lease_lost(error.server(), Lost::Released).into());
+            let mut run = tx.0.end();
+            let contested = run.reads.changed_by(&run.writes);
+            has_writes = !run.writes.is_empty();
+            let mut failed = None;
+            if !has_succeeded || run.failure.is_some() || rivalry.may_commit(&contested) {
+                let concluded = Box::pin(self.conclude(&mut run, has_succeeded, fence)).await;
+                rivalry.turn.is_served = concluded.is_ok();
+                match concluded {
+                    Ok(()) => return result.unwrap_or_else(|panic| resume_unwind(panic)),
+                    Err(error) if error.may_have_been_applied() => return Err(error.into()),
+                    Err(error) if fence.is_some() && error.failed() == Some(FailedItem::Condition(0)) => {
+                        return Err(Error::lease_lost(error.server(), Lost::Released).into());
+                    }
+                    Err(error) if error.is_precondition_failed() => {
+                        if let Some(FailedItem::Condition(index)) = error.failed() {
+                            failed = run.reads.subject(index - usize::from(fence.is_some()));
+                        }
+                    }
+                    Err(error) => return Err(error.into()),
                 }
-                Err(error) if error.is_precondition_failed() => drop(result),
-                Err(error) => return Err(error.into()),
             }
-            // Rivals take about as long as this function, so a much shorter pause would not separate them.
-            fastest = fastest.min(began.elapsed());
-            let longest = LONGEST_PAUSE.min(fastest.max(FIRST_CONFLICT_PAUSE) * (1 << conflicts.min(16)));
-            let again_at = Instant::now() + longest.mul_f64(rand::random());
-            conflicts += 1;
-            if again_at >= deadline {
+            drop((result, run.reads, run.writes));
+            source = run.source;
+            let pause = rivalry.note_conflict(failed, contested, has_writes);
+            rivalry.turn.wait(&mut deadline, self.timeout()).await;
+            if Instant::now() + pause >= deadline {
                 break;
             }
-            sleep_until(again_at).await;
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
         }
-        Err(Error::out_of_time(self.server(), self.timeout(), conflicts).into())
+        Err(Error::out_of_time(self.server(), self.timeout(), rivalry.conflicts).into())
     }
 
     /// Commits a run, or else confirms its reads. A conflict is [`Error::is_precondition_failed`].
-    async fn conclude(&self, run: Run, has_succeeded: bool, fence: Option<&LockGuard>) -> Result<(), Error> {
-        let Run { reads, writes, mut failure } = run;
+    async fn conclude(
+        &self,
+        run: &mut Run,
+        has_succeeded: bool,
+        fence: Option<&LockGuard>,
+    ) -> Result<(), Error> {
+        let (reads, writes, mut failure) = (&run.reads, std::mem::take(&mut run.writes), run.failure.take());
         // A node names the first condition that fails, and a conflict must not hide a lost lock.
         let conditions =
             || reads.add_conditions(fence.into_iter().fold(Transaction::new(), Transaction::if_held));
@@ -130,8 +159,11 @@ impl Client {
         let needs_no_proof = failure.as_ref().is_some_and(|error| {
             error.is_precondition_failed() || error.may_have_been_applied() || error.is_passing()
         });
-        if !needs_no_proof && (reads.requests > 1 || fence.is_some()) {
+        // One request reads at one instant. A lock that is still held was held at that instant, too.
+        if !needs_no_proof && run.source.answers() > 1 {
             self.transact(&conditions()).await?;
+        } else if !needs_no_proof && let Some(fence) = fence {
+            self.transact(&Transaction::new().if_held(fence)).await?;
         }
         failure.map_or(Ok(()), Err)
     }

@@ -16,15 +16,13 @@ use tokio::task::coop::consume_budget;
 
 use super::{
     reads::{CellName, Contradiction, Reads, Span},
+    source::{MAX_FUNCTION_LISTS, Source},
     writes::{Pending, TxPutOptions, Update},
 };
 use crate::{
     BatchOp, BatchReply, Client, Column, Consistency, Error, GetResponse, Key, ListOptions, ListedKey,
     Listing, Row, Transaction, listing::ListJson, value::now_ms,
 };
-
-/// The most ranges that a node accepts in a transaction.
-const MAX_FUNCTION_LISTS: usize = 100;
 
 /// The highest limit that a node accepts for a list.
 const MAX_FUNCTION_LIST_ITEMS: usize = 10_000;
@@ -47,6 +45,7 @@ pub struct Tx {
 /// What a run has done.
 #[derive(Debug, Default)]
 pub(super) struct Run {
+    pub(super) source: Source,
     pub(super) reads: Reads,
     pub(super) writes: BTreeMap<CellName, Pending>,
     /// The first error of a call, which the function may have ignored.
@@ -82,7 +81,6 @@ impl Tx {
                 for (cell, found) in unknown.into_iter().zip(found?) {
                     run.reads.note(cell, found).map_err(|Contradiction| self.contradiction())?;
                 }
-                run.reads.requests += 1;
                 Ok(())
             })?;
         }
@@ -145,8 +143,8 @@ impl Tx {
         Ok(exists)
     }
 
-    pub(super) fn begin(client: &Client) -> Self {
-        let run = Arc::new(Mutex::new(Some(Run::default())));
+    pub(super) fn begin(client: &Client, source: Source) -> Self {
+        let run = Arc::new(Mutex::new(Some(Run { source, ..Run::default() })));
         Self { client: client.with_consistency(Consistency::Linearizable), run }
     }
 
@@ -206,6 +204,9 @@ impl Tx {
     }
 
     async fn fetch(&self, cells: &[CellName]) -> Result<Vec<Option<BatchReply>>, Error> {
+        if let Some(fetched) = self.with_run(|run| Ok(run.source.cells(cells)))? {
+            return Ok(fetched);
+        }
         let [cell] = cells else {
             let gets =
                 cells.iter().fold(Transaction::new(), |gets, cell| gets.then(BatchOp::get(cell.key())));
@@ -272,7 +273,10 @@ impl Tx {
         })?;
         list.limit =
             list.limit.map(|limit| (limit as usize - listed + deleted).min(MAX_FUNCTION_LIST_ITEMS) as u32);
-        let replies = self.client.transact(&Transaction::new().then(BatchOp::list(list.clone()))).await;
+        let replies = match self.with_run(|run| Ok(run.source.list(&list)))? {
+            Some(fetched) => Ok(fetched),
+            None => self.client.transact(&Transaction::new().then(BatchOp::list(list.clone()))).await,
+        };
         self.with_run(|run| {
             let incomplete =
                 || Error::unexpected_response(self.client.server(), "an incomplete list", Outcome::None);
@@ -298,7 +302,6 @@ impl Tx {
             };
             let span =
                 Span { names: rest.names.intersect(&reached).ok_or_else(incomplete)?, table: rest.table };
-            run.reads.requests += 1;
             run.reads.note_list(list, digest, span, cells).map_err(|Contradiction| self.contradiction())
         })
     }

@@ -1,0 +1,83 @@
+// Where a function's runs get their reads. A further run first fetches what the last one has read, in one request.
+//
+// That request reads at one instant, so a function that only reads the same again needs no check, however busy its
+// keys are. What a run does not ask for becomes no condition of its commit.
+
+import { get } from "./cells.js";
+import { QuoringError } from "./errors.js";
+import { isPassing } from "./failures.js";
+import { ops } from "./ops.js";
+import { keyOf } from "./ranges.js";
+import { MAX_TRANSACTION_ITEMS, outcomesOfTxn } from "./transactions.js";
+import { Entry } from "./values.js";
+
+/** @typedef {import("./ranges.js").ListOperation} ListOperation */
+/** @typedef {import("./ops.js").Operation | ListOperation} Read */
+/** @typedef {import("./values.js").Members} Members */
+
+export const MAX_RANGES = 100;
+
+export class Source {
+  /** @type {Map<string, Read>} */
+  #asked = new Map();
+  /** @type {Map<string, Read>} */
+  #wanted = new Map();
+  /** @type {Map<string, Members | null>} */
+  #fetched = new Map();
+  #requests = 0;
+  #usesFetched = false;
+
+  /** @param {import("./view.js").View} view */
+  constructor(view) {
+    this.view = view;
+  }
+
+  /** The number of instants at which this run has read. */
+  get answers() {
+    return this.#requests + Number(this.#usesFetched);
+  }
+
+  /** @param {boolean} hadWrites Whether the last run has written. */
+  async beginAgain(hadWrites) {
+    if (this.#requests > 1 || this.#wanted.size) {
+      // A reader that follows changing names may come back to those of earlier runs.
+      const both = new Map([...this.#wanted, ...this.#asked]);
+      const lists = [...both.values()].filter(({ kind }) => kind === "list").length;
+      this.#wanted = !hadWrites && both.size <= MAX_TRANSACTION_ITEMS && lists <= MAX_RANGES ? both : this.#asked;
+    }
+    [this.#asked, this.#fetched, this.#requests, this.#usesFetched] = [new Map(), new Map(), 0, false];
+    if (!this.#wanted.size || this.#wanted.size > MAX_TRANSACTION_ITEMS) return;
+    try {
+      const results = await outcomesOfTxn(this.view, [...this.#wanted.values()], {});
+      this.#fetched = new Map([...this.#wanted.keys()].map((id, at) => [id, results[at]]));
+    } catch (error) {
+      if (!(error instanceof QuoringError) || isPassing(error)) throw error;
+      // The values may be too large for one request.
+      this.#wanted = new Map();
+    }
+  }
+
+  /** @type {(cells: import("./ranges.js").Cell[]) => Promise<(import("../types.js").Entry | null)[]>} */
+  async cells(cells) {
+    const gets = cells.map(ops.get);
+    const known = this.#lookUp(gets.map((read, at) => [JSON.stringify(cells[at]), read]));
+    if (!known && cells.length === 1) return [await get(this.view, keyOf(cells[0]), undefined)];
+    return (known ?? (await outcomesOfTxn(this.view, gets, {}))).map((it, at) => it && new Entry(cells[at][1], it));
+  }
+
+  /** @type {(list: ListOperation) => Promise<Members>} */
+  async list(list) {
+    return (this.#lookUp([[list.toText(), list]]) ?? (await outcomesOfTxn(this.view, [list], {})))[0] ?? {};
+  }
+
+  /** @type {(reads: [string, Read][]) => (Members | null)[] | null} Returns `null` if they need a request. */
+  #lookUp(reads) {
+    for (const [id, read] of reads) this.#asked.set(id, read);
+    if (reads.some(([id]) => !this.#fetched.has(id))) {
+      this.#requests++;
+      return null;
+    }
+    this.#usesFetched = true;
+    return reads.map(([id]) => this.#fetched.get(id) ?? null);
+  }
+}

@@ -1,0 +1,110 @@
+"""Lets a client's functions take turns for the keys and ranges that they compete for. No result depends on this.
+
+A call waits in the lines of all its keys, and holds none meanwhile. All lines have one order, by age, so calls cannot
+wait for each other in a circle. But a function may wait for a call of its own, or hang. If a line stands still, its
+youngest call therefore goes next. For example, a function has the turn for `next-id`, and runs a further function on
+that key. The inner call is the youngest, and gets the turn when the outer one has had its time.
+"""
+
+from __future__ import annotations
+
+import bisect
+import dataclasses
+import itertools
+import math
+import threading
+from collections.abc import Hashable, Iterable
+from operator import attrgetter
+
+from ._runtime import Runtime, Signal, clock
+
+LOOK_SECONDS = 0.05
+"""How often the youngest call looks whether its line stands still."""
+
+_NUMBER = attrgetter("number")
+
+
+@dataclasses.dataclass(slots=True)
+class _Line:
+    waiting: list[Turn] = dataclasses.field(default_factory=list)
+    holder: Turn | None = None
+    stalls_at: float = -math.inf
+    served_at: float = -math.inf
+
+    def admits(self, turn: Turn) -> bool:
+        return (self.waiting[0] is turn and not self.holder) or (self.waiting[-1] is turn and self.stalls_at <= clock())
+
+    def wake(self) -> None:
+        for turn in self.waiting[:1] + self.waiting[-1:]:
+            turn.is_woken = True
+            if turn.signal:
+                turn.signal.notify()
+
+
+class Lines:
+    def __init__(self, runtime: Runtime) -> None:
+        self.runtime = runtime
+        self.by_key: dict[Hashable, _Line] = {}
+        self.numbers = itertools.count()
+        self.guard = threading.RLock()
+
+
+class Turn:
+    """One call's place in the lines. The call must `leave` in any case."""
+
+    def __init__(self, lines: Lines) -> None:
+        self.number = next(lines.numbers)
+        self.signal: Signal | None = None
+        self.is_woken = False
+        self._lines = lines
+        self._own: dict[Hashable, _Line] = {}
+        self._seconds = 0.0
+        self._is_waiting = False
+
+    def ask(self, keys: Iterable[Hashable], seconds: float) -> bool:
+        """Gives up any other keys, and asks to have these for some time. Returns whether the call has them now."""
+        with self._lines.guard:
+            self.leave()
+            self._own = {key: self._lines.by_key.setdefault(key, _Line()) for key in keys}
+            self._seconds, self._is_waiting = seconds, True
+            for line in self._own.values():
+                bisect.insort(line.waiting, self, key=_NUMBER)
+            return self._take()
+
+    def _take(self) -> bool:
+        with self._lines.guard:
+            self.is_woken = False
+            if self._is_waiting and all(line.admits(self) for line in self._own.values()):
+                self._is_waiting = False
+                for line in self._own.values():
+                    was_last = line.waiting[-1] is self
+                    line.waiting.remove(self)
+                    line.holder, line.stalls_at = self, clock() + self._seconds
+                    if was_last:
+                        line.wake()
+            return not self._is_waiting
+
+    async def wait(self, deadline: float, grace: float) -> float:
+        """Waits for the turn, or the deadline. Returns the deadline, which lasts for `grace` after a rival's commit."""
+        self.signal = self.signal or self._lines.runtime.signal()
+        while self._is_waiting:
+            deadline = max(deadline, *(line.served_at + grace for line in self._own.values()))
+            if (left := deadline - clock()) <= 0 or self._take():
+                break
+            is_last = any(line.waiting[-1] is self for line in self._own.values())
+            await self.signal.until(lambda: self.is_woken, min(left, LOOK_SECONDS) if is_last else left)
+        return deadline
+
+    def leave(self, is_served: bool = False) -> None:
+        with self._lines.guard:
+            own, self._own = self._own, {}
+            for key, line in own.items():
+                if line.holder is self:
+                    line.holder, line.stalls_at = None, clock() + self._seconds
+                elif self in line.waiting:
+                    line.waiting.remove(self)
+                if is_served:
+                    line.served_at = clock()
+                line.wake()
+                if not line.holder and not line.waiting and self._lines.by_key.get(key) is line:
+                    del self._lines.by_key[key]

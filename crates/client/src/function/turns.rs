@@ -1,0 +1,205 @@
+//! Lets a client's functions take turns for the keys and ranges that they compete for. No result depends on
+//! this.
+//!
+//! A call waits in the lines of all its keys, and holds none meanwhile. All lines have one order, by age, so
+//! calls cannot wait for each other in a circle. But a function may wait for a call of its own, or may not be
+//! polled. If a line stands still, its youngest call therefore goes next, which a nested call usually is.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout_at},
+};
+
+use super::reads::Subject;
+use crate::home::process_id;
+
+/// How often the youngest call looks whether its line stands still.
+const TURN_LOOK_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Debug, Default)]
+pub(crate) struct Lines(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    process: u32,
+    calls: u64,
+    lines: BTreeMap<Subject, Line>,
+}
+
+#[derive(Debug, Default)]
+struct Line {
+    waiting: BTreeMap<u64, Arc<Notify>>,
+    holder: Option<u64>,
+    stalls_at: Option<Instant>,
+    served_at: Option<Instant>,
+}
+
+impl Line {
+    fn ends_with(&self, call: u64) -> bool {
+        self.waiting.keys().next_back() == Some(&call)
+    }
+
+    fn admits(&self, call: u64) -> bool {
+        (self.holder.is_none() && self.waiting.keys().next() == Some(&call))
+            || (self.ends_with(call) && self.stalls_at <= Some(Instant::now()))
+    }
+
+    fn remove(&mut self, call: u64) {
+        self.waiting.remove(&call);
+        let mut calls = self.waiting.values();
+        [calls.next(), calls.next_back()].into_iter().flatten().for_each(|woken| woken.notify_one());
+    }
+}
+
+impl Lines {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// One call's place in the lines.
+pub(super) struct Turn<'a> {
+    lines: &'a Lines,
+    call: u64,
+    woken: Arc<Notify>,
+    subjects: Vec<Subject>,
+    length: Duration,
+    is_waiting: bool,
+    /// Whether the call has got its answer from the cluster.
+    pub(super) is_served: bool,
+}
+
+impl<'a> Turn<'a> {
+    pub(super) fn new(lines: &'a Lines) -> Self {
+        let (process, mut state) = (process_id(), lines.lock());
+        // The calls of a parent process never leave their lines here.
+        if std::mem::replace(&mut state.process, process) != process {
+            state.lines.clear();
+        }
+        state.calls += 1;
+        let (woken, subjects, length) = Default::default();
+        Self { lines, call: state.calls, woken, subjects, length, is_waiting: false, is_served: false }
+    }
+
+    /// Gives up any other subjects, and asks to have these for some time. Returns whether it has them now.
+    pub(super) fn ask(&mut self, subjects: Vec<Subject>, length: Duration) -> bool {
+        let mut state = self.lines.lock();
+        self.leave(&mut state);
+        for subject in &subjects {
+            state.lines.entry(subject.clone()).or_default().waiting.insert(self.call, self.woken.clone());
+        }
+        (self.subjects, self.length) = (subjects, length);
+        self.take(&mut state)
+    }
+
+    /// Waits for the turn, or the deadline. That lasts for `grace` after a rival has been served.
+    pub(super) async fn wait(&mut self, deadline: &mut Instant, grace: Duration) {
+        while self.is_waiting {
+            let until = {
+                let (mut state, now) = (self.lines.lock(), Instant::now());
+                let served = self.own(&state).filter_map(|line| line.served_at);
+                *deadline = served.map(|at| at + grace).fold(*deadline, Ord::max);
+                if *deadline <= now || self.take(&mut state) {
+                    return;
+                }
+                let is_last = self.own(&state).any(|line| line.ends_with(self.call));
+                if is_last { Ord::min(*deadline, now + TURN_LOOK_INTERVAL) } else { *deadline }
+            };
+            // The next look tells what has ended the wait.
+            let _ = timeout_at(until, self.woken.notified()).await;
+        }
+    }
+
+    fn own<'s>(&'s self, state: &'s State) -> impl Iterator<Item = &'s Line> {
+        self.subjects.iter().filter_map(|subject| state.lines.get(subject))
+    }
+
+    fn take(&mut self, state: &mut State) -> bool {
+        let is_admitted = self.own(state).all(|line| line.admits(self.call));
+        for subject in self.subjects.iter().filter(|_| is_admitted) {
+            let Some(line) = state.lines.get_mut(subject) else { continue };
+            (line.holder, line.stalls_at) = (Some(self.call), Some(Instant::now() + self.length));
+            line.remove(self.call);
+        }
+        self.is_waiting = !is_admitted;
+        is_admitted
+    }
+
+    fn leave(&mut self, state: &mut State) {
+        for subject in self.subjects.drain(..) {
+            let Some(line) = state.lines.get_mut(&subject) else { continue };
+            if line.holder == Some(self.call) {
+                (line.holder, line.stalls_at) = (None, Some(Instant::now() + self.length));
+            }
+            line.served_at = self.is_served.then(Instant::now).or(line.served_at);
+            line.remove(self.call);
+            if line.holder.is_none() && line.waiting.is_empty() {
+                state.lines.remove(&subject);
+            }
+        }
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        let lines = self.lines;
+        self.leave(&mut lines.lock());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        pin::pin,
+        task::{Context, Waker},
+    };
+
+    use super::{super::reads::CellName, *};
+    use crate::Key;
+
+    const LENGTH: Duration = Duration::from_secs(1);
+
+    fn asking<'a>(lines: &'a Lines, keys: &[&str]) -> Turn<'a> {
+        let mut turn = Turn::new(lines);
+        turn.ask(keys.iter().map(|key| Subject::Cell(CellName::of(Key::Flat(key)))).collect(), LENGTH);
+        turn
+    }
+
+    fn has_turn(turn: &mut Turn<'_>) -> bool {
+        let mut deadline = Instant::now() + LENGTH;
+        pin!(turn.wait(&mut deadline, LENGTH)).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_oldest_goes_first_unless_the_line_stands_still() {
+        let lines = Lines::default();
+        let mut turns =
+            [&["a", "b"][..], &["b", "a"], &["a"], &["a"], &["c"]].map(|keys| asking(&lines, keys));
+        assert_eq!(turns.each_mut().map(has_turn), [true, false, false, false, true]);
+        let [first, mut turns @ ..] = turns;
+        drop(first);
+        assert_eq!(turns.each_mut().map(has_turn), [true, false, false, true]);
+        tokio::time::advance(LENGTH).await;
+        assert_eq!(turns.each_mut().map(has_turn), [true, false, true, true]);
+        drop(turns);
+        assert!(lines.lock().lines.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_rival_that_was_served_moves_the_deadline() {
+        for is_served in [false, true] {
+            let (lines, now) = (Lines::default(), Instant::now());
+            let ([mut first, mut second], mut deadline) = ([(); 2].map(|()| asking(&lines, &["a"])), now);
+            first.is_served = is_served;
+            drop(first);
+            second.wait(&mut deadline, LENGTH).await;
+            assert_eq!(deadline > now, is_served);
+        }
+    }
+}
