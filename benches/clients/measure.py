@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import contention
 import drivers
 from nodes import Cluster, dying_with_caller, eventually, free_port
 
@@ -164,7 +165,9 @@ def memory(cluster: Cluster, keys: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--only", choices=["rates", "pauses", "memory"], help="measure only this")
+    parts = ["rates", "pauses", "hot-key", "queue", "reader", "memory"]
+    parser.add_argument("--jobs", type=int, default=20_000, help="the length of the queue")
+    parser.add_argument("--only", choices=parts, help="measure only this")
     parser.add_argument("--turns", type=int, default=6, help="how often each rate and each pause is measured")
     parser.add_argument("--seconds", type=float, default=0.5, help="how long each turn of a rate lasts")
     parser.add_argument("--keys", type=int, default=1_000_000, help="the keys of the list and of the watch")
@@ -178,6 +181,12 @@ def main() -> None:
             pauses(cluster, options.turns)
         if options.only in (None, "rates"):
             rates(cluster, options.turns, options.seconds)
+        if options.only in (None, "hot-key"):
+            contention.hot_key(cluster)
+        if options.only in (None, "reader"):
+            contention.beside_a_reader(cluster, options.turns)
+        if options.only in (None, "queue"):
+            contention.queue(cluster, options.jobs)
         if options.only in (None, "memory"):
             memory(cluster, options.keys)
 

@@ -20,6 +20,7 @@ sys.path.insert(0, str(ROOT / "clients/python/src"))
 
 from quoring import AsyncClient, Client, Conflict, LeaseLost, Refused, ops, testing  # noqa: E402
 
+CALLERS = list("abcdefghijklmnop")
 RECIPES = code_of("docs/guide/recipes.md", "python")
 recipes = types.ModuleType("recipes")
 exec(RECIPES, vars(recipes))
@@ -233,9 +234,9 @@ class Recipes(WithClient):
                 recipes.set_email(self.db, user, "wanted")
                 return user
 
-        (winner,) = filter(None, self.at_once(claim, "abcd"))
+        (winner,) = filter(None, self.at_once(claim, CALLERS))
         recipes.set_email(self.db, winner, "wanted")
-        emails = {user: "wanted" if user == winner else f"{user}@old" for user in "abcd"}
+        emails = {user: "wanted" if user == winner else f"{user}@old" for user in CALLERS}
         self.assertEqual({user: self.db.get(f"users/{user}/email").text for user in emails}, emails)
         index = {entry.key: entry.text for entry in self.db.list("emails/")}
         self.assertEqual(index, {f"emails/{email}": user for user, email in emails.items()})
@@ -252,7 +253,7 @@ class Recipes(WithClient):
                 pair.wait()
             return len(permits.entries)
 
-        self.assertEqual(self.at_once(hold, range(4)), [2] * 4)
+        self.assertEqual(self.at_once(hold, CALLERS), [2] * len(CALLERS))
 
     def test_semaphores_with_nested_names_share_no_permits(self):
         with recipes.semaphore(self.db, "outer/inner", 1, ttl=60):
@@ -264,10 +265,10 @@ class Recipes(WithClient):
             self.db.revoke_lease(claim.lease)
             self.db.wait_for(claim.key, claim.version, timeout=60)
 
-        for job in "abcd":
+        for job in CALLERS:
             recipes.submit(self.db, job)
         self.assertRaises(LeaseLost, recipes.work, self.db, pause_too_long)
         self.assertEqual(self.kill_after_a_line("work(db, hang, ttl=3)"), "a")
         handled = []
-        self.at_once(lambda _: recipes.work(self.db, handled.append, ttl=60), range(4))
-        self.assertEqual((sorted(handled), self.db.count("todo/"), self.db.count("claims/")), (list("abcd"), 0, 0))
+        self.at_once(lambda _: recipes.work(self.db, handled.append, ttl=60), CALLERS)
+        self.assertEqual((sorted(handled), self.db.count("todo/"), self.db.count("claims/")), (CALLERS, 0, 0))
