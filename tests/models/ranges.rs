@@ -6,6 +6,9 @@
 //! twice instead. Beside them, plain writes insert and delete cells, and a *mover* deletes one cell and
 //! inserts another by a two-phase commit. A transaction may also retreat from its second shard.
 //!
+//! A snapshot with journals confirms its shards in the second round. A read that locks has no home: its locks
+//! may lapse at any time, and it asks afterwards whether one has.
+//!
 //! **In the code.** The shard's part is `shard/ranges`, and the gateway is `router/across/txn`.
 //!
 //! **Left out, and why that is sound.** The decision is one step, because `transactions.rs` shows that there
@@ -55,6 +58,13 @@ enum Rule {
     /// The two rounds of a snapshot compare their cells, and not the shards' version counters.
     ComparesOnlyCells,
     ComparesOnlyCounters,
+    /// A confirmation leaves out one of its three checks.
+    ConfirmsWithoutJournal,
+    ConfirmsPastIntents,
+    ConfirmsExpiredCells,
+    /// The lower half of a split confirms the whole arc that was read.
+    JournalOutlastsSplit,
+    IgnoresLapses,
     /// A plain read judges a cell under a range intent by the shard's time.
     LockedRangesExpire,
     ReclaimsLockedRanges,
@@ -69,6 +79,9 @@ enum Readers {
     /// The number of transactions that lock the range.
     Locking(usize),
     Snapshot,
+    Journaled,
+    /// A read whose locks lapse.
+    Lapsing,
 }
 
 /// What happens beside the readers and the plain writes.
@@ -97,6 +110,8 @@ struct Txn {
     is_decided: bool,
     /// The names whose shards have answered a `Resolve` since their `Prepare`.
     resolved: Names,
+    /// The names whose shards have settled a read.
+    lapsed: Names,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -116,6 +131,9 @@ struct Snapshot {
     counters: [u8; NAMES],
     /// The truth between the rounds, once the first has ended.
     between: Option<Cells>,
+    /// The names that journals have recorded since they were read, and those that no journal follows.
+    changed: Names,
+    unfollowed: Names,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -140,6 +158,7 @@ struct State {
 enum Step {
     Prepare { txn: usize, arc: Names },
     Retreat { txn: usize },
+    Lapse { arc: Names },
     Commit { txn: usize },
     Abort { txn: usize },
     Resolve { txn: usize, arc: Names },
@@ -260,6 +279,51 @@ impl Ranges {
         }
     }
 
+    /// Only a lapse before the last `Prepare` matters. The later question finds it, because marks only rise.
+    fn steps_of_a_lapsing_read(&self, state: &State, push: &mut Push<'_>) {
+        let one = state.txns[0];
+        for shard in state.shards().filter(|_| one.read != ALL) {
+            let arc = shard & !one.read;
+            if arc != 0 && self.may_read(state, arc) {
+                push(Step::Prepare { txn: 0, arc }, &|next| {
+                    self.prepare(next, 0, arc);
+                    let succeeds =
+                        one.read | arc == ALL && (one.lapsed == 0 || self.rule == Rule::IgnoresLapses);
+                    next.has_phantom = succeeds && next.txns[0].seen != next.truth;
+                });
+            }
+            push(Step::Lapse { arc: shard }, &|next| {
+                next.txns[0].lapsed |= one.locked & shard;
+                next.txns[0].locked &= !shard;
+            });
+        }
+    }
+
+    fn confirm(&self, state: &mut State, snapshot: Snapshot, arc: Names) {
+        let is_changed = snapshot.changed & arc != 0 && self.rule != Rule::ConfirmsWithoutJournal;
+        let is_expired = arc & 1 == 1 && snapshot.seen[0] == 1 && state.is_past_expiry;
+        let read = snapshot.read | arc;
+        let holds = !is_changed && (!is_expired || self.rule == Rule::ConfirmsExpiredCells);
+        state.has_phantom = holds && read == ALL && Some(snapshot.seen) != snapshot.between;
+        state.snapshot = (holds && read != ALL).then_some(Snapshot { read, ..snapshot });
+    }
+
+    /// Records what a step has done to the names that a snapshot has read.
+    fn record(&self, before: &State, state: &mut State) {
+        let Some(snapshot) = state.snapshot.as_mut().filter(|_| self.readers == Readers::Journaled) else {
+            return;
+        };
+        let read = if snapshot.between.is_some() { ALL } else { snapshot.read };
+        let changed: Names =
+            members(read).map(|name| u8::from(before.cells[name] != state.cells[name]) << name).sum();
+        snapshot.changed |= changed & !snapshot.unfollowed;
+        match self.rule {
+            _ if before.is_joined == state.is_joined => {}
+            Rule::JournalOutlastsSplit => snapshot.unfollowed = read & 0b010,
+            _ => snapshot.changed |= read & 0b011,
+        }
+    }
+
     /// Has a snapshot read an arc. One that notices a change ends, and would lock the range next.
     fn read(&self, state: &mut State, before: Snapshot, arc: Names) {
         let mut now = Snapshot { read: before.read | arc, ..before };
@@ -337,7 +401,7 @@ impl Model for Ranges {
             counters: [1; NAMES],
             is_joined: self.beside == Beside::Split,
             writes_left: if matches!(self.beside, Beside::Mover(_) | Beside::Expiry) { 1 } else { 2 },
-            snapshot: (self.readers == Readers::Snapshot).then(Snapshot::default),
+            snapshot: matches!(self.readers, Readers::Snapshot | Readers::Journaled).then(Snapshot::default),
             ..State::default()
         }]
     }
@@ -346,15 +410,24 @@ impl Model for Ranges {
         let push: &mut Push<'_> = &mut |step, change| {
             let mut next = *state;
             change(&mut next);
+            self.record(state, &mut next);
             out.push((step, next));
         };
         if let Readers::Locking(count) = self.readers {
             (0..count).for_each(|txn| self.steps_of(state, txn, push));
         }
+        if self.readers == Readers::Lapsing {
+            self.steps_of_a_lapsing_read(state, push);
+        }
         if let Some(snapshot) = state.snapshot {
+            let confirms = self.readers == Readers::Journaled && snapshot.between.is_some();
+            let (passes, act) = (
+                confirms && self.rule == Rule::ConfirmsPastIntents,
+                if confirms { Self::confirm } else { Self::read },
+            );
             let arcs = state.shards().map(|shard| shard & !snapshot.read);
-            for arc in arcs.filter(|arc| *arc != 0 && self.may_read(state, *arc)) {
-                push(Step::Read { arc }, &|next| self.read(next, snapshot, arc));
+            for arc in arcs.filter(|arc| *arc != 0 && (passes || self.may_read(state, *arc))) {
+                push(Step::Read { arc }, &|next| act(self, next, snapshot, arc));
             }
         }
         for name in members(!state.locked() & !state.mover.intents).filter(|_| state.writes_left > 0) {
@@ -395,7 +468,7 @@ fn check(rule: Rule, readers: Readers, beside: Beside) -> Outcome {
 #[test]
 fn a_range_is_read_at_one_instant() {
     for beside in MOVERS.into_iter().chain([Beside::Expiry, Beside::Split, Beside::Merge]) {
-        for readers in [ONE, Readers::Snapshot] {
+        for readers in [ONE, Readers::Snapshot, Readers::Journaled, Readers::Lapsing] {
             check(Rule::Sound, readers, beside).is_clean(&format!("{readers:?}, {beside:?}"), 200);
         }
     }
@@ -421,6 +494,25 @@ fn a_range_must_wait_for_pending_inserts() {
 fn a_double_read_must_compare_cells_and_counters() {
     check(Rule::ComparesOnlyCells, Readers::Snapshot, Beside::Nothing).breaks("no counters", PHANTOM);
     check(Rule::ComparesOnlyCounters, Readers::Snapshot, Beside::Expiry).breaks("no cells", PHANTOM);
+}
+
+#[test]
+fn a_confirmation_must_meet_every_kind_of_change() {
+    for (rule, beside) in [
+        (Rule::ConfirmsWithoutJournal, Beside::Nothing),
+        (Rule::ConfirmsPastIntents, MOVERS[0]),
+        (Rule::ConfirmsExpiredCells, Beside::Expiry),
+        (Rule::JournalOutlastsSplit, Beside::Split),
+    ] {
+        check(rule, Readers::Journaled, beside).breaks(&format!("{rule:?}"), PHANTOM);
+    }
+}
+
+#[test]
+fn a_read_must_fail_if_a_lock_has_lapsed() {
+    for beside in [Beside::Nothing, Beside::Expiry] {
+        check(Rule::IgnoresLapses, Readers::Lapsing, beside).breaks("a lapse is ignored", PHANTOM);
+    }
 }
 
 #[test]

@@ -23,8 +23,10 @@ use quoring_api::{
     command::{Condition, Query},
     error::Error,
     ids::{KeyRange, PinId},
+    names::NameRange,
     update::parse_number,
 };
+use quoring_core::shard::ranges::{Purpose, Range};
 use quoring_core::{
     coordinator::backups::{Change, Job, JobState},
     shard::{cell, keys},
@@ -40,7 +42,7 @@ use super::{
     net::NodeIndex,
     requests::{self, only_shard, run_on, spawn_on, wait_for},
     scenario::{compact, leader, one_shard, play, violation, write},
-    transactions::requests::{add, transact},
+    transactions::requests::{add, transact_ranges},
     world::{Failure, Spec, World},
 };
 
@@ -108,9 +110,16 @@ fn transfer(world: &World, rng: &mut StdRng) {
     let amounts = [-amount * (count as i64 - 1), amount, amount];
     let accounts = (0..ACCOUNTS).sample(rng, count).into_iter().zip(amounts);
     let writes = accounts.map(|(account, by)| add(BANK, &format!("account-{account}"), by)).collect();
+    let bank = vec![Range::new(BANK.into(), None, NameRange::of_prefix("account-1"), Purpose::Values)];
+    // A cut also meets the range intents of writers and of readers.
+    let (writes, ranges) = match amount % 8 {
+        0 => (Vec::new(), bank),
+        1 => (writes, bank),
+        _ => (writes, Vec::new()),
+    };
     if let Some(at) = world.any_up(rng) {
         drop(spawn_on(world, at, |node, deadline| async move {
-            transact(node.router(), writes, None, deadline).await
+            transact_ranges(node.router(), writes, ranges, None, deadline).await
         }));
     }
 }

@@ -6,6 +6,7 @@ and sums are decimal strings. In a value, each character stands for a byte. Time
     connect     servers (or else the variables), timeout, token_file, discover; it ends all that the last client had
     get, put, delete, add, swap, list
     transact    steps, fenced (on the held lock); the timeout of `connect` is its deadline
+    crowd       functions, seconds: a caller repeats each list of steps; returns the runs of each call, or null
     watch, next_event, mirror, mirrored
     register, registered, unregister
     lock, fenced_put, until_lost, unlock, campaign, observe
@@ -20,6 +21,7 @@ number, and `seen`, which is the list that the function has returned.
     delete      key
     increment   key: gets a decimal number, 0 if it is absent, and puts the next one
     outside     key, value, runs: in the first `runs` runs, a plain put of the client, or a plain delete for null
+    nested      steps, runs: in the first `runs` runs, a further function
     stop_at     count: returns if the last of `seen` has at least so many items
     compare     fails with the function's own error, `Unequal`, if the last two of `seen` differ
 

@@ -41,7 +41,7 @@ fn spec() -> Spec {
 }
 
 /// Returns a row of each shard, in ring order.
-fn rows(world: &World, prefix: &str) -> Vec<String> {
+pub(super) fn rows(world: &World, prefix: &str) -> Vec<String> {
     let row_in = |(key_range, _): (KeyRange, _)| {
         let mut rows = (0..).map(|number| format!("{prefix}-{number}"));
         rows.find(|row| key_range.contains(Position(position(row)))).unwrap()
@@ -50,7 +50,7 @@ fn rows(world: &World, prefix: &str) -> Vec<String> {
 }
 
 /// Returns the numbers of intents and of commit records at the leaders.
-fn open(world: &World) -> (usize, usize) {
+pub(super) fn open(world: &World) -> (usize, usize) {
     let groups = world.map().unwrap().shards.into_values().filter_map(|shard| world.leader(shard.group));
     groups.filter_map(|(_, group)| ShardReplica::of(group)).fold((0, 0), |sum, replica| {
         let (locks, records) = intent::open_transactions(&replica.view().unwrap(), replica.shard()).unwrap();

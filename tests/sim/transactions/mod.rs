@@ -8,6 +8,7 @@ mod dead_gateway;
 mod history;
 pub(crate) mod leftovers;
 mod ranges;
+mod readers;
 mod renewals;
 pub(crate) mod requests;
 

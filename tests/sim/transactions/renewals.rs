@@ -1,18 +1,24 @@
 //! Cells with a short TTL, which a transaction requires and makes permanent just as they expire. If it
 //! commits, the cell was there all the time, and no reader may have missed it.
+//!
+//! Other such cells get a successor once they have expired, and no range may show both.
 
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::{join, join_all};
 use quoring::{cluster::router::Consistency, node::headless::HeadlessNode};
-use quoring_api::command::{Action, Condition, RowOp, Write};
+use quoring_api::{
+    command::{Action, Condition, RowOp, Write},
+    names::NameRange,
+};
+use quoring_core::shard::ranges::{Found, Purpose, Range};
 use rand::{RngExt as _, rngs::StdRng};
 use tokio::{
     sync::oneshot::{Receiver, error::TryRecvError},
     time::{Instant, sleep_until},
 };
 
-use super::requests::{add, applied, op, position, transact};
+use super::requests::{add, applied, op, position, transact, transact_ranges};
 use crate::{
     clients::TABLE,
     requests::{self, COLUMN, spawn_on},
@@ -50,6 +56,9 @@ impl Renewals {
         if let Some(at) = (is_due && !is_paused).then(|| world.any_up(&mut self.rng)).flatten() {
             let (row, home) = (format!("expiring-{}", world.now), self.home.clone());
             let after_ms = TTL_MS - self.rng.random_range(0..=EARLY_MS);
+            let prefix = format!("heir-{}-", world.now);
+            self.findings
+                .push(spawn_on(world, at, move |node, deadline| succeed(node, prefix, after_ms, deadline)));
             self.findings
                 .push(spawn_on(world, at, move |node, deadline| renew(node, row, home, after_ms, deadline)));
         }
@@ -74,13 +83,7 @@ async fn renew(
     after_ms: u64,
     deadline: Instant,
 ) -> Option<String> {
-    let mut put = requests::command(&row, "1");
-    if let Action::Put { value, .. } = &mut put.writes[0].ops[0].action {
-        value.ttl_ms = Some(TTL_MS);
-    }
-    let begins = Instant::now() + Duration::from_millis(after_ms);
-    node.router().write(put, deadline).await.ok()?;
-    sleep_until(begins).await;
+    let begins = put_expiring(&node, &row, after_ms, deadline).await?;
 
     let touch = op(TABLE, Action::Touch { column: COLUMN.into(), ttl_ms: None });
     let touch = Write { row: row.clone(), ops: vec![RowOp { condition: Condition::Exists, ..touch }] };
@@ -99,4 +102,48 @@ async fn renew(
     is_wrong.then(|| {
         format!("{row} is renewed: {is_renewed}; it exists meanwhile: {meanwhile:?}, then: {afterwards:?}")
     })
+}
+
+/// Puts a cell with a TTL, and waits until `after_ms` later, which it returns.
+async fn put_expiring(node: &HeadlessNode, row: &str, after_ms: u64, deadline: Instant) -> Option<Instant> {
+    let mut put = requests::command(row, "1");
+    if let Action::Put { value, .. } = &mut put.writes[0].ops[0].action {
+        value.ttl_ms = Some(TTL_MS);
+    }
+    let begins = Instant::now() + Duration::from_millis(after_ms);
+    node.router().write(put, deadline).await.ok()?;
+    sleep_until(begins).await;
+    Some(begins)
+}
+
+/// Puts a cell, and a second one as soon as a read misses the first. Transactions list both meanwhile.
+async fn succeed(
+    node: Arc<HeadlessNode>,
+    prefix: String,
+    after_ms: u64,
+    deadline: Instant,
+) -> Option<String> {
+    let (old, new) = (format!("{prefix}old"), format!("{prefix}new"));
+    let begins = put_expiring(&node, &old, after_ms, deadline).await?;
+    let successor = async {
+        while requests::read(node.clone(), old.clone(), Consistency::Linearizable, deadline).await.ok()?.0
+            == 1
+            && Instant::now() < deadline
+        {
+            sleep_until(Instant::now() + Duration::from_millis(2)).await;
+        }
+        if Instant::now() < deadline {
+            node.router().write(requests::command(&new, "1"), deadline).await.ok()
+        } else {
+            None
+        }
+    };
+    let shows_both = async |after_ms| {
+        sleep_until(begins + Duration::from_millis(after_ms)).await;
+        let range = Range::new(TABLE.into(), None, NameRange::of_prefix(&prefix), Purpose::Headers);
+        let read = transact_ranges(node.router(), Vec::new(), vec![range], None, deadline).await;
+        read.is_ok_and(|read| matches!(read.found, Found::Rows(lists) if lists.concat().len() > 1))
+    };
+    let (_, shown) = join(successor, join_all(READS_AFTER_MS.map(&shows_both))).await;
+    shown.contains(&true).then(|| format!("a range shows {new} beside {old}, which had expired before"))
 }

@@ -57,7 +57,7 @@ pub(crate) async fn transact(
     Ok(transact_ranges(router, writes, Vec::new(), key, deadline).await?.rows)
 }
 
-pub(super) async fn transact_ranges(
+pub(crate) async fn transact_ranges(
     router: &Router,
     writes: Vec<Write>,
     ranges: Vec<Range>,
