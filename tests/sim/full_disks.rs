@@ -161,3 +161,20 @@ fn a_full_replica_with_the_only_whole_log_is_elected() {
         require(delete(world, behind, "row")?.is_ok(), "a delete passes")
     });
 }
+
+#[test]
+fn a_full_replica_keeps_its_reserve_under_a_new_leader() {
+    scenario::play("full_disks", 2, &one_shard(3), |world, _| {
+        let first = leader(world, only_shard(world))?;
+        let full = world.workers().into_iter().find(|place| *place != first).unwrap();
+        world.nodes[full].gate().set_reserve_used(true);
+        fill(world, full);
+        world.ticks(NOTICE_MS)?;
+        write(world, first, "missed", 1)?;
+        world.ticks(NOTICE_MS)?;
+        world.crash(first, Crash::Killed, FOR_GOOD_MS)?;
+        world.ticks(TAKE_OVER_MS)?;
+        let deleted = delete(world, full, "missed")?;
+        require(matches!(deleted, Err(Error::DiskFull(_))), &format!("it cannot catch up: {deleted:?}"))
+    });
+}

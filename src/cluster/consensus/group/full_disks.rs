@@ -90,6 +90,7 @@ impl Group {
         if paused.is_empty() {
             self.limit_backlog(u64::MAX);
         } else {
+            *self.signals.known_commit.lock() = self.metrics(|metrics| metrics.local_committed);
             if !self.judge_disks().pauses {
                 paused = &paused - &self.voters();
             }

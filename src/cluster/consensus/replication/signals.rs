@@ -5,6 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
+use parking_lot::Mutex;
 use quoring_api::ids::NodeId;
 
 use super::{ahead::Outbox, pace::SentAppends, streams::Streams};
@@ -20,6 +21,8 @@ pub(crate) struct Signals {
     pub(crate) streams: Streams,
     /// Whether the disk of another member is full.
     pub(crate) has_full_peer: Arc<AtomicBool>,
+    /// What this replica knew to be committed when it last saw such a disk.
+    pub(crate) known_commit: Arc<Mutex<Option<LogId>>>,
     /// The index of the last purge that compaction has asked for.
     pub(crate) wanted_purge: Arc<AtomicU64>,
     /// Shared by all groups of the node.
