@@ -4,6 +4,7 @@ import base64
 import collections
 import json
 import random
+import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -72,28 +73,35 @@ class Bystander:
         self.calls: list[Call] = []
         self.stopped = threading.Event()
         self.client = Client(f"http://127.0.0.1:{port}")
-        kinds: dict[str, Callable[[], bool]] = {
-            "put": lambda: ask(port, "PUT", f"/kv/own/{random.randrange(50)}", b"x")[0] == 200,
-            "get": lambda: ask(port, "GET", f"/kv/own/{random.randrange(50)}")[0] in (200, 404),
-            "list": lambda: ask(port, "GET", "/kv?prefix=own/&order=name&limit=50")[0] == 200,
+        self.port = port
+        kinds: dict[str, Callable[[], str | None]] = {
+            "put": lambda: self.ask("PUT", f"/kv/own/{random.randrange(50)}", b"x"),
+            "get": lambda: self.ask("GET", f"/kv/own/{random.randrange(50)}"),
+            "list": lambda: self.ask("GET", "/kv?prefix=own/&order=name&limit=50"),
             "book": self.book,
         }
         self.threads = [threading.Thread(target=self.repeat, args=it, daemon=True) for it in kinds.items()]
         for thread in self.threads:
             thread.start()
 
-    def book(self) -> bool:
+    def ask(self, method: str, path: str, body: bytes | None = None) -> str | None:
+        """Returns the reason of a failure."""
+        status, answer = ask(self.port, method, path, body)
+        return None if status in (200, 404) else f"{status} {answer!r}"
+
+    def book(self) -> str | None:
         try:
             self.client.transact(book)
-        except QuoringError:
-            return False
-        return True
+        except QuoringError as error:
+            return repr(error)
+        return None
 
-    def repeat(self, kind: str, call: Callable[[], bool]) -> None:
+    def repeat(self, kind: str, call: Callable[[], str | None]) -> None:
         while not self.stopped.wait(0.1):
             began = time.monotonic()
-            has_failed = not call()
-            self.calls.append(Call(kind, began, time.monotonic() - began, has_failed))
+            if failure := call():
+                print(f"a {kind} has failed after {time.monotonic() - began:.1f} s: {failure}", file=sys.stderr)
+            self.calls.append(Call(kind, began, time.monotonic() - began, bool(failure)))
 
     def between(self, start: float, end: float) -> list[Call]:
         return [call for call in self.calls if start <= call.began < end]
