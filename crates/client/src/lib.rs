@@ -101,6 +101,7 @@ mod authorization;
 mod batch;
 mod consistency;
 mod transaction;
+mod turns;
 
 mod function;
 mod watch;

@@ -5,9 +5,7 @@ mod reads;
 mod rivalry;
 mod runs;
 mod source;
-mod turns;
 mod tx;
 mod writes;
 
-pub(crate) use self::turns::Lines;
 pub use self::{tx::Tx, writes::TxPutOptions};

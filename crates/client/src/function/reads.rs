@@ -10,6 +10,7 @@ use quoring_api::{
 use crate::{
     BatchReply, Key, RangeCondition, Transaction,
     listing::{ListJson, RangeJson},
+    turns::Subject,
 };
 
 /// The one name of a cell that both forms of a [`Key`] may stand for.
@@ -31,6 +32,10 @@ impl CellName {
 
     pub(super) fn key(&self) -> Key<'_> {
         if self.is_flat() { Key::Flat(&self.row) } else { Key::cell(&self.table, &self.row, &self.column) }
+    }
+
+    fn subject(&self) -> Subject {
+        Subject::Cell([&self.table, &self.row, &self.column].map(String::clone))
     }
 
     fn is_flat(&self) -> bool {
@@ -75,13 +80,6 @@ struct Listed {
     /// The part of the bounds that the list has reached.
     span: Span,
     has_values: bool,
-}
-
-/// What a condition is about.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Subject {
-    Cell(CellName),
-    Range(RangeJson),
 }
 
 /// Two reads have shown different states of a cell.
@@ -167,7 +165,7 @@ impl Reads {
 
     /// Returns the subjects of the conditions that a commit of these writes makes false.
     pub(super) fn changed_by<V>(&self, writes: &BTreeMap<CellName, V>) -> Vec<Subject> {
-        let cells = writes.keys().filter(|cell| self.single.contains_key(*cell)).cloned().map(Subject::Cell);
+        let cells = writes.keys().filter(|cell| self.single.contains_key(*cell)).map(CellName::subject);
         let lists = self.lists.iter().filter(|list| list.span.among(writes).next().is_some());
         cells.chain(lists.map(|list| Subject::Range(list.bounds.clone()))).collect()
     }
@@ -175,7 +173,7 @@ impl Reads {
     /// Returns the subject of the condition with this index.
     pub(super) fn subject(&self, index: usize) -> Option<Subject> {
         match self.single.keys().nth(index) {
-            Some(cell) => Some(Subject::Cell(cell.clone())),
+            Some(cell) => Some(cell.subject()),
             None => Some(Subject::Range(self.lists.get(index - self.single.len())?.bounds.clone())),
         }
     }

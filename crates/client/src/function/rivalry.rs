@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{
-    reads::Subject,
-    turns::{Lines, Turn},
-};
+use crate::turns::{Lines, Subject, Turn};
 
 /// A shorter run counts as this long.
 const SHORTEST_RUN: Duration = Duration::from_millis(4);

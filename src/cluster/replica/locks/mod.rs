@@ -183,7 +183,7 @@ impl Locks {
         self.find(query, |row, held| Pending {
             position: held.position,
             row: row.to_owned(),
-            stuck_at: held.since + queue::STUCK_AFTER,
+            stuck_at: held.since + row::STUCK_AFTER,
             release: held.release(),
         })
     }

@@ -19,15 +19,11 @@ use tokio::{
 use super::{
     Locks, Table,
     ranges::{Listed, Wants},
-    row::{ClaimKind, Held, Place, Release, Row, Waiter},
+    row::{ClaimKind, Held, Place, Release, Row, STUCK_AFTER, Waiter},
 };
 
 /// Maximum number of places in the queues of one shard. A write takes one for each row and range.
 const MAX_WAITING_ROWS: usize = 65_536;
-
-/// The age from which a lock counts as stuck. A write that waits for such a lock leaves the queues, so that
-/// it does not keep others from its other rows.
-pub(super) const STUCK_AFTER: Duration = Duration::from_millis(500);
 
 /// The age at which the leader settles an intent that holds up an urgent, older transaction.
 const HASTEN_AFTER: Duration = Duration::from_millis(150);

@@ -16,6 +16,10 @@ use tokio::{
 /// The age at which the leader settles an intent, as its gateway may be dead. It tries again as often.
 pub const SETTLE_AFTER: Duration = Duration::from_secs(2);
 
+/// The age from which a lock counts as stuck. A write that waits for such a lock leaves the queues, so that
+/// it does not keep others from its other rows.
+pub(super) const STUCK_AFTER: Duration = Duration::from_millis(500);
+
 /// A row that is locked, or that a request waits for.
 #[derive(Default)]
 pub(super) struct Row {

@@ -16,14 +16,21 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::reads::Subject;
-use crate::home::process_id;
+use crate::{home::process_id, listing::RangeJson};
 
 /// How often the youngest call looks whether its line stands still.
 const TURN_LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
+/// What a condition is about.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Subject {
+    /// The table, the row and the column.
+    Cell([String; 3]),
+    Range(RangeJson),
+}
+
 #[derive(Debug, Default)]
-pub(crate) struct Lines(Mutex<State>);
+pub(super) struct Lines(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -160,14 +167,13 @@ mod tests {
         task::{Context, Waker},
     };
 
-    use super::{super::reads::CellName, *};
-    use crate::Key;
+    use super::*;
 
     const LENGTH: Duration = Duration::from_secs(1);
 
     fn asking<'a>(lines: &'a Lines, keys: &[&str]) -> Turn<'a> {
         let mut turn = Turn::new(lines);
-        turn.ask(keys.iter().map(|key| Subject::Cell(CellName::of(Key::Flat(key)))).collect(), LENGTH);
+        turn.ask(keys.iter().map(|key| Subject::Cell(["t", key, "c"].map(String::from))).collect(), LENGTH);
         turn
     }
 
