@@ -81,6 +81,15 @@ fn begin_read(world: &World) -> Receiver<Option<Vec<Vec<u8>>>> {
     })
 }
 
+/// Gives a row an intent, which stays until its leader settles it.
+fn leave_locked(world: &mut World, row: &str) -> Result<(), Failure> {
+    let id = TxnId { home: Position(position(row)), stamp: 1, nonce: 1 };
+    let step = Step::Prepare { id, writes: vec![add(TABLE, row, 1)], age_ms: None };
+    run_on(world, GATEWAY, |node, deadline| async move { node.router().step(step, deadline).await })?
+        .map_err(violation)?;
+    Ok(())
+}
+
 /// Waits until the first shard is locked.
 fn until_locked(world: &mut World) -> Result<(), Failure> {
     let (first, until) = (groups(world)[0], world.now + ANSWER_MS);
@@ -172,11 +181,7 @@ fn a_list_waits_only_for_the_intents_within_its_limit() {
             write(world, GATEWAY, &row, 1)?;
         }
         let stuck = rows(world, "b").remove(0);
-        let id = TxnId { home: Position(position(&stuck)), stamp: 1, nonce: 1 };
-        let step = Step::Prepare { id, writes: vec![add(TABLE, &stuck, 1)], age_ms: None };
-        run_on(world, GATEWAY, |node, deadline| async move { node.router().step(step, deadline).await })?
-            .map_err(violation)?;
-        // The intent stays until its leader settles it.
+        leave_locked(world, &stuck)?;
         for (limit, reverse, intents) in [(3, false, 1), (3, true, 1), (4, false, 0)] {
             let page = run_on(world, GATEWAY, move |node, deadline| async move {
                 let selection =
@@ -187,5 +192,21 @@ fn a_list_waits_only_for_the_intents_within_its_limit() {
             require(found == (limit as usize, intents), &format!("a page of {limit} ends with {found:?}"))?;
         }
         Ok(())
+    });
+}
+
+/// The waiting write fills the shard's window for large writes.
+#[test]
+fn a_large_write_that_waits_for_a_lock_holds_up_no_other() {
+    play("readers", 1, &spec(), |world, _| {
+        let ([stuck, free], at) =
+            (["a", "b"].map(|prefix| rows(world, prefix).remove(0)), leader(world, groups(world)[0])?);
+        leave_locked(world, &stuck)?;
+        let _waiting = spawn_on(world, at, |node, deadline| async move {
+            node.router().write(command(&stuck, vec![0; 4 << 20]), deadline).await
+        });
+        world.ticks(100)?;
+        put_text(world, at, &free, "0".repeat(100_000))?.map_err(violation)?;
+        require(open(world).0 == 1, "the other write ends before the lock does")
     });
 }

@@ -41,8 +41,8 @@ impl Client {
     /// it has had conflicts, the error is [`Error::is_precondition_failed`]. A commit that has begun gets a
     /// timeout of its own to learn its outcome, and otherwise is [`Error::may_have_been_applied`].
     ///
-    /// Functions of one client that change what they both read take turns. While a function waits, its timeout
-    /// begins again whenever a function ahead of it finishes.
+    /// Functions of one client that change what they both read take turns. While a function waits, its
+    /// timeout begins again whenever a function ahead of it finishes.
     ///
     /// ```no_run
     /// # use quoring_client::{Client, Error, Key, ListOptions, Names};

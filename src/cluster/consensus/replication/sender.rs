@@ -152,8 +152,8 @@ impl RaftNetworkV2<TypeConfig> for Sender {
             let (group, conn_id, outbox) = (self.group, conn.id(), self.signals.outbox.clone());
             let known_commit = self.signals.known_commit.clone();
             let shorten = move |mut request: AppendRequest| {
-                // openraft names only the commits that this replica has led. A full member would take all that
-                // it has missed for new entries, which pass whatever its space.
+                // openraft names only the commits that this replica has led. A full member would take all
+                // that it has missed for new entries, which pass whatever its space.
                 if request.leader_commit.is_none_or(|id| id.leader_id < request.vote.leader_id) {
                     let known = known_commit.lock().filter(|id| id.leader_id <= request.vote.leader_id);
                     request.leader_commit = request.leader_commit.max(known);
