@@ -110,7 +110,7 @@ struct Txn {
     is_decided: bool,
     /// The names whose shards have answered a `Resolve` since their `Prepare`.
     resolved: Names,
-    /// The names whose shards have settled a read.
+    /// The names whose locks have lapsed.
     lapsed: Names,
 }
 
@@ -279,7 +279,7 @@ impl Ranges {
         }
     }
 
-    /// Only a lapse before the last `Prepare` matters. The later question finds it, because marks only rise.
+    /// Only a lapse before the last `Prepare` matters. The release finds it, because no lock comes back.
     fn steps_of_a_lapsing_read(&self, state: &State, push: &mut Push<'_>) {
         let one = state.txns[0];
         for shard in state.shards().filter(|_| one.read != ALL) {

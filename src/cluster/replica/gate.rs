@@ -40,7 +40,7 @@ pub(super) fn admit_proposal(
     let (proposal, birth) = decode_born(proposal).map_err(undecodable)?;
     // A gateway sends these only if it knows of the version, so it may try again.
     if (birth.is_some() && active < ClusterVersion::BIRTHS)
-        || (matches!(proposal, Added(AddedProposal::PrepareRead(..))) && active < ClusterVersion::JOURNALS)
+        || (matches!(proposal, Added(AddedProposal::ReadStep(..))) && active < ClusterVersion::JOURNALS)
     {
         return Err(Error::Unavailable("the leader has not learnt of the new cluster version yet".into()));
     }

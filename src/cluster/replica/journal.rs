@@ -122,7 +122,7 @@ mod tests {
 
     fn read(journal: &Journal) -> Confirm {
         let ticket = Ticket { place: Some(journal.place()), first_expiry: None };
-        Confirm { ticket, rows: vec![("read".into(), "t".into())], ranges: Vec::new() }
+        Confirm { ticket, cells: vec![["read", "t", "c"].map(String::from)], ranges: Vec::new() }
     }
 
     fn write(journal: &Journal, rows: &[&str]) {

@@ -20,7 +20,7 @@ use quoring_core::{
     },
     shard::{
         leases,
-        ranges::{Extension, table_of},
+        ranges::{Extension, ReadStep, table_of},
     },
 };
 use tokio::time::{Instant, sleep, timeout_at};
@@ -91,7 +91,7 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
             Some(Request::passing(rows_of(&command.writes)))
         }
         Some(Released(Proposal::Step(step))) => Request::of_step(group, step, &plain),
-        Some(Added(AddedProposal::Step(step) | AddedProposal::PrepareRead(step, _))) => {
+        Some(Added(AddedProposal::Step(step) | AddedProposal::ReadStep(step, _))) => {
             Request::of_step(group, &step.0, &step.1)
         }
         Some(Added(added)) => {
@@ -104,6 +104,10 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
     let until = match kind {
         ClaimKind::Passes => deadline,
         ClaimKind::Locks => age_ms.map_or(arrived, |_| deadline.min(arrived + PREPARE_PATIENCE)),
+    };
+    let lapse_ms = match any {
+        Some(Added(AddedProposal::ReadStep(_, ReadStep::Lock { lapse_ms }))) => Some(lapse_ms),
+        _ => None,
     };
     let has_ranges = !wants.ranges.is_empty();
     let mut claim = Claim::new(group.locks(), wants, kind, since);
@@ -124,7 +128,7 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
             };
             claim.leave();
             if !is_locked(&reply) {
-                if let Some(Added(AddedProposal::PrepareRead(_, lapse_ms))) = any {
+                if let Some(lapse_ms) = lapse_ms {
                     claim.let_lapse(Duration::from_millis(lapse_ms.into()));
                 }
                 return Ok(reply);
@@ -136,7 +140,8 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
             }
         }
         check_serves(group, epoch)?;
-        if wait.is_some() {
+        // Readers that ended each other's locks might all fail.
+        if wait.is_some() && lapse_ms.is_none() {
             claim.end_lapsed();
         }
         if age_ms == Some(URGENT_AGE_MS) {

@@ -483,8 +483,8 @@ pub(crate) fn foreign_api_since(proposal: &[u8]) -> Option<ClusterVersion> {
 pub(crate) fn is_step(proposal: &[u8]) -> bool {
     const STEP_VARIANT: u8 = 9;
     const ADDED_STEP_VARIANT: u8 = 6;
-    const PREPARE_READ_VARIANT: u8 = 10;
-    matches!(proposal, [STEP_VARIANT, ..] | [ADDED_VARIANT, ADDED_STEP_VARIANT | PREPARE_READ_VARIANT, ..])
+    const READ_STEP_VARIANT: u8 = 10;
+    matches!(proposal, [STEP_VARIANT, ..] | [ADDED_VARIANT, ADDED_STEP_VARIANT | READ_STEP_VARIANT, ..])
 }
 
 /// Returns whether a shard machine's reply says that the command belongs to another shard.

@@ -36,6 +36,11 @@ fn listed(names: &[&str], version: Version, more: bool) -> Answer {
     ok(json!({ "results": [{ "status": 200, "keys": keys, "digest": "d", "more": more }] }))
 }
 
+/// Answers the request with which a further run fetches two keys.
+fn both() -> Answer {
+    ok(json!({ "results": vec![json!({ "status": 200, "version": 17, "value": "2" }); 2] }))
+}
+
 fn everything() -> ListOptions {
     ListOptions::new(&Names::all()).values(true)
 }
@@ -80,7 +85,7 @@ async fn an_error_or_a_panic_reaches_the_caller_only_from_a_confirmed_view() {
         [false, true].into_iter().flat_map(|panics| [200, 403, 412].map(|it| (panics, it)))
     {
         let answer = if verdict == 200 { applied(0) } else { refusal(verdict, None) };
-        let (server, log) = scripted(&[ok(1), ok(2), answer, ok(2), ok(2), applied(1)]).await;
+        let (server, log) = scripted(&[ok(1), ok(2), answer, both(), applied(1)]).await;
         let (client, name) = (patient(&[&server]), "b".to_owned());
         let task = tokio::spawn(async move {
             let borrowed = Key::Flat(&name);
@@ -107,7 +112,7 @@ async fn an_error_or_a_panic_reaches_the_caller_only_from_a_confirmed_view() {
 
 #[tokio::test]
 async fn a_refusal_that_follows_from_an_inconsistent_view_is_a_conflict() {
-    let answers = [ok(1), ok(2), refusal(400, None), conflict(), ok(2), ok(2), applied(1)];
+    let answers = [ok(1), ok(2), refusal(400, None), conflict(), both(), applied(1)];
     let (result, _) = play(&answers, |tx| async move {
         tx.get(B).await?;
         increment(tx).await
@@ -147,11 +152,13 @@ async fn a_list_that_contradicts_a_get_is_a_conflict_and_any_other_replaces_its_
     for (got, list) in
         [(ok(1), listed(&[], 17, false)), (ok(1), listed(&["a"], 18, false)), (refusal(404, None), same())]
     {
-        let (result, log) = play(&[got, list, ok(1), same(), applied(0)], |tx| async move {
-            tx.get(A).await?;
-            Ok((tx.list_keys(&everything()).await?.len(), tx.get(B).await?))
-        })
-        .await;
+        // The second run reads one by one, because its first request is too large.
+        let (result, log) =
+            play(&[got, list, refusal(413, None), ok(1), same(), applied(0)], |tx| async move {
+                tx.get(A).await?;
+                Ok((tx.list_keys(&everything()).await?.len(), tx.get(B).await?))
+            })
+            .await;
         assert_eq!(
             (result, last_body(&log)),
             (Ok((1, None)), json!({ "if": [{ "prefix": "", "digest": "d" }] }))

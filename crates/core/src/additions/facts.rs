@@ -20,7 +20,7 @@ pub fn starts_timer(proposal: &AddedProposal) -> bool {
         Added::Etcd(write) => {
             matches!(write.change, etcd::Change::Grant { .. } | etcd::Change::FinishRestore { .. })
         }
-        Added::Step(step) | Added::PrepareRead(step, _) => {
+        Added::Step(step) | Added::ReadStep(step, _) => {
             matches!(&step.0, Step::Prepare { writes, .. } | Step::Commit { writes, .. } if grants_lease(writes))
         }
         Added::Revise | Added::Subscribe { .. } | Added::KeepBirths { .. } => false,
@@ -34,7 +34,7 @@ pub fn span_of_proposal(proposal: &AddedProposal, partitioner: AnyPartitioner) -
     match proposal {
         Added::Consul(write) => Some(span_of_row(&consul::row(&write.datacenter), partitioner)),
         Added::Etcd(write) => Some(span_of_row(&etcd::row(&write.keyspace), partitioner)),
-        Added::Step(step) | Added::PrepareRead(step, _) => {
+        Added::Step(step) | Added::ReadStep(step, _) => {
             (!step.0.is_repeatable()).then(|| step.1.span(&step.0, partitioner))
         }
         Added::Revise | Added::Subscribe { .. } | Added::KeepBirths { .. } => None,

@@ -52,7 +52,7 @@ use crate::{
         machine::CommandRun,
         names::preparation,
         query::{Evaluation, Reading},
-        ranges::{Extension, Found},
+        ranges::{Extension, Found, ReadStep},
         reads, revision,
         snapshot::{self, WithRanges},
         txn::TxnEvent,
@@ -103,9 +103,9 @@ pub enum AddedProposal {
     /// Takes a step in the [preparation] of a split at this position, or in its removal.
     #[doc(hidden)]
     PrepareSplit { at: Option<Position>, max_entries: u32 },
-    /// Works as [`Self::Step`]. The leader lets its locks lapse after this many milliseconds.
+    /// Works as [`Self::Step`], for a transaction that only reads.
     #[doc(hidden)]
-    PrepareRead(Box<(Step, Extension)>, u32),
+    ReadStep(Box<(Step, Extension)>, ReadStep),
 }
 
 /// The replies that [`Reply`] lacks. An added proposal still refuses by `Reply::Locked` or
@@ -182,7 +182,7 @@ impl AddedProposal {
             Self::Etcd(_) => ClusterVersion::ETCD,
             Self::KeepBirths { .. } => ClusterVersion::BIRTHS,
             Self::PrepareSplit { .. } => ClusterVersion::LARGE_SHARDS,
-            Self::PrepareRead(..) => ClusterVersion::JOURNALS,
+            Self::ReadStep(..) => ClusterVersion::JOURNALS,
         }
     }
 
@@ -198,7 +198,7 @@ impl AddedProposal {
             | Self::KeepBirths { .. }
             | Self::Resume(_)
             | Self::ResumeSources(_) => Vec::new(),
-            Self::Step(step) | Self::PrepareRead(step, _) => match &step.0 {
+            Self::Step(step) | Self::ReadStep(step, _) => match &step.0 {
                 Step::Prepare { writes, .. } | Step::Commit { writes, .. } => rows_of(writes),
                 Step::Resolve { .. } | Step::Settle(_) | Step::Forget(_) => Vec::new(),
             },
@@ -218,7 +218,7 @@ impl AddedProposal {
             Self::Consul(write) => consul::grows(view, shard, write, now),
             Self::PrepareSplit { at, .. } => Ok(at.is_some()),
             Self::Etcd(write) => Ok(write.change.grows()),
-            Self::Step(step) | Self::PrepareRead(step, _) => shard::txn::grows(view, shard, &step.0),
+            Self::Step(step) | Self::ReadStep(step, _) => shard::txn::grows(view, shard, &step.0),
         }
     }
 }
@@ -240,7 +240,7 @@ impl AddedQuery {
             Self::Consul(_) | Self::Etcd(_) | Self::Keyspaces => Vec::new(),
             Self::Snapshot(writes, _) => rows_of(writes),
             Self::Read(read) => rows_of(&read.writes),
-            Self::Confirm(confirm) => confirm.rows.iter().map(|(row, _)| row.as_str()).collect(),
+            Self::Confirm(confirm) => confirm.cells.iter().map(|[row, ..]| row.as_str()).collect(),
         }
     }
 }
@@ -265,8 +265,8 @@ pub fn step_proposal(step: Step, extension: Extension) -> AnyProposal {
     if extension == Extension::default() {
         return Extended::Released(Proposal::Step(step));
     }
-    Extended::Added(match extension.lapse_ms {
-        Some(lapse_ms) => AddedProposal::PrepareRead(Box::new((step, extension)), lapse_ms),
+    Extended::Added(match extension.read {
+        Some(read) => AddedProposal::ReadStep(Box::new((step, extension)), read),
         None => AddedProposal::Step(Box::new((step, extension))),
     })
 }
@@ -364,7 +364,11 @@ fn apply_added(
             Some(answer) => return Ok((Extended::Added(AddedReply::Etcd(answer)), Vec::new())),
             None => Reply::WrongShard,
         },
-        AddedProposal::Step(step) | AddedProposal::PrepareRead(step, _) => {
+        AddedProposal::ReadStep(mut step, read) => {
+            step.1.read = Some(read);
+            return apply_added(run, state, AddedProposal::Step(step), birth, stamp);
+        }
+        AddedProposal::Step(step) => {
             let mut events = Vec::new();
             let reply = match run.apply_step(state, step.0, &step.1, birth, stamp, &mut events)? {
                 (Ok(Reply::Step(reply)), found) => Extended::Added(AddedReply::Step(reply, found)),
@@ -425,11 +429,12 @@ pub fn read(
             }))
         }
         Extended::Added(AddedQuery::Snapshot(writes, extension)) => {
-            let snapshot = snapshot::with_ranges(view, shard, writes, extension)?;
+            let snapshot = snapshot::with_ranges(view, shard, writes, extension, false)?;
             Ok(snapshot.map(|it| at_one_moment(it, now, |read| AddedResult::Snapshot(read.map(Box::new)))))
         }
         Extended::Added(AddedQuery::Read(read)) => {
-            let Some(snapshot) = snapshot::with_ranges(view, shard, &read.writes, &read.extension)? else {
+            let Some(snapshot) = snapshot::with_ranges(view, shard, &read.writes, &read.extension, true)?
+            else {
                 return Ok(None);
             };
             let ticket = reads::Ticket { place: None, first_expiry: snapshot.first_expiry };
@@ -516,8 +521,11 @@ mod tests {
             ),
             (AddedProposal::PrepareSplit { at: Some(Position(3)), max_entries: 4 }, "09 | 01 03 | 04"),
             (
-                AddedProposal::PrepareRead((Step::Forget(Vec::new()), Extension::default()).into(), 5),
-                "0a | 04 00 | 00*9 | 05",
+                AddedProposal::ReadStep(
+                    (Step::Forget(Vec::new()), Extension::default()).into(),
+                    ReadStep::Lock { lapse_ms: 5 },
+                ),
+                "0a | 04 00 | 00*9 | 00 05",
             ),
         ]);
         check_variants(&[

@@ -133,7 +133,7 @@ pub(super) fn evaluate_as_of<V: View + ?Sized>(
         }
         Query::Names(scan) => reader.names(scan).map(QueryResult::Names),
         Query::Snapshot(writes) => {
-            snapshot::of_rows(view, shard, meta, as_of, writes, |header| reader.note_expiry(header))
+            snapshot::of_rows(view, shard, meta, as_of, (writes, false), |header| reader.note_expiry(header))
                 .map(QueryResult::Snapshot)
         }
     };

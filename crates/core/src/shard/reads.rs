@@ -15,7 +15,7 @@
 //! does not confirm that read. A put of `visits/7` is in the journal too, but in no range of the reader.
 
 use quoring_api::{
-    command::{Timestamp, Version, Write},
+    command::{Action, Timestamp, Version, Write},
     transaction::Evaluated,
 };
 use serde::{Deserialize, Serialize};
@@ -60,18 +60,24 @@ pub struct Ticket {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Confirm {
     pub ticket: Ticket,
-    /// The row and the table of each operation, in ascending order.
-    pub rows: Vec<(String, String)>,
+    /// The row, the table and the column of each cell, in ascending order.
+    pub cells: Vec<[String; 3]>,
     pub ranges: Vec<Range>,
 }
 
 impl Confirm {
     pub fn new(ticket: Ticket, writes: &[Write], ranges: Vec<Range>) -> Self {
-        let rows = writes.iter().flat_map(|it| it.ops.iter().map(|op| (it.row.clone(), op.table.clone())));
-        let mut rows: Vec<_> = rows.collect();
-        rows.sort_unstable();
-        rows.dedup();
-        Self { ticket, rows, ranges }
+        let mut cells = Vec::new();
+        for Write { row, ops } in writes {
+            for op in ops {
+                if let Action::Get { column } | Action::Check { column, .. } = &op.action {
+                    cells.push([row, &op.table, column].map(String::clone));
+                }
+            }
+        }
+        cells.sort_unstable();
+        cells.dedup();
+        Self { ticket, cells, ranges }
     }
 
     /// Returns whether the read may depend on the cell with this key.
@@ -82,8 +88,8 @@ impl Confirm {
                 && range.read_names().contains(&name.row)
                 && range.column.as_deref().is_none_or(|only| only == name.column)
         };
-        let place = (&*name.row, &*name.table);
-        self.rows.binary_search_by(|(row, table)| (&**row, &**table).cmp(&place)).is_ok()
+        let place = [&*name.row, &*name.table, name.column];
+        self.cells.binary_search_by(|cell| cell.each_ref().map(String::as_str).cmp(&place)).is_ok()
             || self.ranges.iter().any(is_in)
     }
 
@@ -116,8 +122,8 @@ mod tests {
             Read { writes: Vec::new(), extension: Extension::default(), max_bytes: 5, needs_ticket: true };
         check(&encode_plain(&read, &[]), "00 | 00*9 | 05 01");
         let ticket = Ticket { place: Some((2, 3)), first_expiry: Some(Timestamp(4)) };
-        let confirm = Confirm { ticket, rows: vec![("r".into(), "t".into())], ranges: Vec::new() };
-        check(&encode_plain(&confirm, &[]), "01 02 03 01 04 | 01 01 'r' 01 't' | 00");
+        let confirm = Confirm { ticket, cells: vec![["r", "t", "d"].map(String::from)], ranges: Vec::new() };
+        check(&encode_plain(&confirm, &[]), "01 02 03 01 04 | 01 01 'r' 01 't' 01 'd' | 00");
         let evaluated = Evaluated { results: Vec::new(), size: Size::default() };
         check_variants(&[
             (Answer::Read(evaluated, Found::TooLarge, ticket), "00 | 00 00 00 | 02 | 01 02 03 01 04"),
@@ -130,11 +136,12 @@ mod tests {
     fn a_read_depends_only_on_its_rows_and_ranges() {
         let ranges =
             vec![Range::new("t".into(), Some("c".into()), NameRange::of_prefix("a"), Purpose::Values)];
-        let confirm = Confirm { ticket: Ticket::default(), rows: vec![("r".into(), "t".into())], ranges };
+        let confirm =
+            Confirm { ticket: Ticket::default(), cells: vec![["r", "t", "d"].map(String::from)], ranges };
         let covers = |(table, row, column)| confirm.covers(&keys::cell(table, Position(0), row, column));
         assert_eq!([("t", "ab", "c"), ("t", "r", "d")].map(covers), [true; 2]);
         assert_eq!(
-            [("u", "ab", "c"), ("t", "b", "c"), ("t", "ab", "d"), ("u", "r", "c")].map(covers),
+            [("u", "ab", "c"), ("t", "b", "c"), ("t", "ab", "d"), ("t", "r", "c")].map(covers),
             [false; 4]
         );
     }

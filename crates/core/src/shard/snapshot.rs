@@ -18,6 +18,7 @@ use super::{
     AnyShard,
     cell::{self, Header},
     draft::Drafter,
+    intent::Intent,
     keys,
     meta::Meta,
     ranges::{self, Extension, Found},
@@ -26,17 +27,18 @@ use super::{
 };
 
 /// Evaluates rows; `None` if one of them is locked. `see` gets every live cell that the result depends on.
+/// With `passes_readers`, an intent that changes nothing does not count as a lock.
 pub(super) fn of_rows(
     view: &(impl View + ?Sized),
     shard: AnyShard,
     meta: &Meta,
     as_of: Timestamp,
-    writes: &[Write],
+    (writes, passes_readers): (&[Write], bool),
     mut see: impl FnMut(&Header<'_>),
 ) -> Result<Option<Snapshot>, Fatal> {
     if !meta.counts_shortenings()
-        || any_row_locked(view, shard, meta, writes)?
-        || any_kept_alive(view, shard, meta, as_of, writes)?
+        || (!passes_readers && any_row_locked(view, shard, meta, writes)?)
+        || any_in_doubt(view, shard, meta, as_of, writes)?
     {
         return Ok(None);
     }
@@ -57,8 +59,9 @@ pub(super) fn of_rows(
     Ok(Some(Snapshot { evaluated: Evaluated { results, size }, fingerprint: hasher.digest128() }))
 }
 
-/// Returns whether a range intent keeps one of the cells from expiring. A draft would take it for absent.
-fn any_kept_alive(
+/// Returns whether an intent changes one of the rows, or a lock keeps one of the cells from expiring. A draft
+/// would take that cell for absent.
+fn any_in_doubt(
     view: &(impl View + ?Sized),
     shard: AnyShard,
     meta: &Meta,
@@ -66,11 +69,19 @@ fn any_kept_alive(
     writes: &[Write],
 ) -> Result<bool, Fatal> {
     let held = ranges::intents::held(view, shard.group, meta)?;
-    for Write { row, ops } in writes.iter().take_while(|_| !held.is_empty()) {
+    for Write { row, ops } in writes.iter().take_while(|_| meta.has_locks()) {
         let position = shard.partitioner.position(row);
+        let intent = view.get(&keys::intent(position, row))?.as_deref().map(Intent::decode).transpose()?;
+        if intent.as_ref().is_some_and(|intent| !intent.changes.is_empty()) {
+            return Ok(true);
+        }
         for op in ops {
             if let Action::Get { column } | Action::Check { column, .. } = &op.action
-                && let Some(at) = ranges::intents::locked_at(&held, &op.table, position, row)
+                && let Some(at) = intent
+                    .iter()
+                    .map(|intent| intent.at)
+                    .chain(ranges::intents::locked_at(&held, &op.table, position, row))
+                    .min()
                 && let Some(stored) = view.get(&keys::cell(&op.table, position, row, column))?
                 && let (header, _) = cell::read(&stored)?
                 && header.is_live(at) != header.is_live(as_of)
@@ -96,6 +107,7 @@ pub(crate) fn with_ranges(
     shard: AnyShard,
     writes: &[Write],
     extension: &Extension,
+    passes_readers: bool,
 ) -> Result<Option<WithRanges>, Fatal> {
     let meta = Meta::read(view, shard)?;
     let ends = extension.arc.into_iter().flat_map(|arc| [arc.start, arc.last()]);
@@ -105,7 +117,9 @@ pub(crate) fn with_ranges(
     }
     let mut first_expiry = None;
     let mut note = |expiry: Option<Timestamp>| first_expiry = expiry.into_iter().chain(first_expiry).min();
-    let rows = of_rows(view, shard, &meta, meta.last_time, writes, |header| note(header.expires_at))?;
+    let rows = of_rows(view, shard, &meta, meta.last_time, (writes, passes_readers), |header| {
+        note(header.expires_at)
+    })?;
     let mut read = rows.zip(ranges::read::read(view, shard, &meta, extension)?);
     if let Some((snapshot, Found::Rows(ranges))) = &mut read {
         let mut hasher = Xxh3::new();

@@ -74,7 +74,7 @@ use super::{
     intent::{self, Intent, Lock},
     keys,
     meta::Meta,
-    ranges::{self, Extension, Found, RangeIntent, intents::MAX_RANGE_INTENTS_BYTES, pending},
+    ranges::{self, Extension, Found, RangeIntent, ReadStep, intents::MAX_RANGE_INTENTS_BYTES, pending},
     reclaim,
     view::{Fatal, State, View},
 };
@@ -371,9 +371,12 @@ impl<S: State + ?Sized> Participant<'_, S> {
     }
 
     fn resolve(&mut self, id: TxnId, rows: &[impl AsRef<str>], is_committed: bool) -> Result<Reply, Fatal> {
+        let is_release = self.extension.read == Some(ReadStep::Release);
+        let mut has_lapsed = is_release && !self.holds_ranges(id)?;
         for row in rows.iter().map(AsRef::as_ref) {
             let position = self.shard.partitioner.position(row);
             let Some(intent) = intent::take(self.state, self.meta, keys::intent(position, row), id)? else {
+                has_lapsed = is_release;
                 continue;
             };
             pending::note(self.state, self.shard.group, self.meta, &intent, false)?;
@@ -396,7 +399,18 @@ impl<S: State + ?Sized> Participant<'_, S> {
         {
             reclaim::revisit(self.meta, at);
         }
-        Ok(Reply::Step(StepReply::Done))
+        let mark = self.meta.txn_and_index.refusal_mark;
+        Ok(Reply::Step(if has_lapsed { StepReply::Outdated(mark) } else { StepReply::Done }))
+    }
+
+    /// Returns whether each part of the ranges has its range intent, in one piece.
+    fn holds_ranges(&self, id: TxnId) -> Result<bool, Fatal> {
+        let held = ranges::intents::held(self.state, self.shard.group, self.meta)?;
+        Ok(self.extension.parts(self.shard.partitioner).all(|(_, range, arc)| {
+            held.iter().any(|it| {
+                (it.id, &it.table, &it.names, it.arc) == (id, &range.table, range.read_names(), arc)
+            })
+        }))
     }
 
     fn settle(&mut self, id: TxnId) -> Result<Reply, Fatal> {

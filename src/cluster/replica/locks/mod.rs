@@ -246,7 +246,8 @@ impl Locks {
         let (mut table, mut found) = (self.table.lock(), Vec::new());
         for name in rows {
             let held = table.rows.get_mut(name).into_iter().flat_map(|row| &mut row.held);
-            found.extend(held.map(|held| take(name, held)));
+            // The lock of a read changes nothing.
+            found.extend(held.filter(|held| held.lapses_at.is_none()).map(|held| take(name, held)));
         }
         found
     }
@@ -256,6 +257,14 @@ impl Locks {
         ranges::held_in(&mut self.table.lock().rows, &range.table, range.read_names())
             .map(Held::release)
             .collect()
+    }
+
+    /// Returns whether a transaction that has locked these rows, or a range, is known to only read.
+    pub(crate) fn is_read(&self, id: TxnId, rows: &[String]) -> bool {
+        let table = self.table.lock();
+        let of_rows = rows.iter().filter_map(|name| table.rows.get(name)).flat_map(|row| &row.held);
+        let mut held = of_rows.chain(table.ranges.held.get(&id).map(|(held, _)| held));
+        held.any(|held| held.id == id && held.lapses_at.is_some())
     }
 
     /// Returns the arcs in which a transaction has range intents here.

@@ -154,7 +154,7 @@ impl<'a> Claim<'a> {
     pub(in crate::cluster::replica) fn end_lapsed(&self) {
         let now = Instant::now();
         self.visit_blockers(&mut self.locks.table.lock(), |held| {
-            if held.lapses_at.take_if(|at| *at <= now).is_some() {
+            if held.lapses_at.is_some_and(|at| at <= now) {
                 held.overdue_at = held.overdue_at.min(now);
             }
         });

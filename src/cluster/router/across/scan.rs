@@ -2,7 +2,7 @@
 //! them at once the fewer rows they have. Its place is defined by position and row alone, so that a list
 //! stays complete and without repeats while shards move, change leader or split.
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream::FuturesOrdered};
 use quoring_api::{
     command::{Scan, ScannedRow},
     error::Error,
@@ -94,13 +94,14 @@ pub async fn page(
             return Ok(page);
         }
         let wanted = limit - page.rows.len() as u32;
-        let shard_pages = join_all(targets.iter().map(|(key_range, group)| {
+        // A page that the first shards fill does not wait for the others.
+        let mut shard_pages = FuturesOrdered::from_iter(targets.iter().map(|(key_range, group)| {
             let scan = selection.scan(after.clone(), wanted, MAX_PAGE_BYTES - bytes);
             shards.ask(Target::Shard(*group, *key_range), scan, consistency, deadline)
-        }))
-        .await;
+        }));
         let mut all_done = true;
-        for ((key_range, _), shard_page) in targets.into_iter().zip(shard_pages) {
+        for (key_range, _) in &targets {
+            let Some(shard_page) = shard_pages.next().await else { break };
             let shard_page = match shard_page {
                 // The map is old, or ahead of the shard: read it again.
                 Err(Error::WrongShard { .. }) if map_retries < MAX_MAP_RETRIES => {

@@ -35,6 +35,10 @@ impl Job for Settle {
     async fn step(&mut self, shard: &Led) -> Result<bool, Error> {
         let locked =
             txn::Locked { rows: std::mem::take(&mut self.rows), arcs: shard.group.locks().arcs_of(self.id) };
+        // A `Settle` would also refuse every older attempt that this shard is the home of.
+        if shard.group.locks().is_read(self.id, &locked.rows) {
+            return txn::conclude(shard.router(), self.id, locked, false).await.map(|()| false);
+        }
         txn::settle_locked(shard.router(), self.id, locked).await.map(|()| false)
     }
 }

@@ -39,10 +39,20 @@ pub struct Extension {
     pub is_retreat: bool,
     /// The puts that keep the expiries of their cells: each one's row, and its index in that row's write.
     pub kept_ttls: Vec<(String, u32)>,
-    /// Of a read's `Prepare`: how long its locks may hold a write up. It travels beside the extension.
+    /// Of a transaction that only reads. It travels beside the extension.
     #[doc(hidden)]
     #[serde(skip)]
-    pub lapse_ms: Option<u32>,
+    pub read: Option<ReadStep>,
+}
+
+/// What a step means to a transaction that only reads. It is not for programs.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReadStep {
+    /// A `Prepare` whose locks may hold a write up for this long.
+    Lock { lapse_ms: u32 },
+    /// A `Resolve` that answers `Outdated` unless all its rows and ranges were still locked.
+    Release,
 }
 
 impl Extension {

@@ -43,6 +43,8 @@ pub(super) mod pending;
 mod range;
 pub(super) mod read;
 
+#[doc(hidden)]
+pub use self::extension::ReadStep;
 pub use self::{
     extension::Extension,
     found::{Amount, Found, MAX_RANGE_CELLS, MAX_TXN_RANGES, MAX_UNPREVIEWED_BYTES},
@@ -74,7 +76,7 @@ mod tests {
             is_exclusive: true,
             is_retreat: false,
             kept_ttls: vec![("r".into(), 4)],
-            lapse_ms: None,
+            read: None,
         };
         check(
             &encode_plain(&extension, &[]),

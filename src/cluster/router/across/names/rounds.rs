@@ -6,7 +6,7 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use quoring_api::{
     error::Error,
     ids::{GroupId, KeyRange},
-    names::{Detail, NamePage, NameRange, NameScan},
+    names::{Detail, NameItem, NamePage, NameRange, NameScan},
     partitioner::AnyPartitioner,
 };
 use tokio::time::Instant;
@@ -75,6 +75,8 @@ struct Source {
     names: NameRange,
     /// Whether the shard has answered without an index. Each of its answers then costs a walk over the table.
     is_slow: bool,
+    /// Whether its last page has ended with room to spare, as it does before an intent that is stuck.
+    may_wait: bool,
 }
 
 /// A query to a shard, with what the parts that are answered have said.
@@ -121,7 +123,7 @@ impl<'a, S: Shards> Rounds<'a, S> {
         for (group, arc) in holders.into_values() {
             let names = if rounds.is_ordered() { of_ordered_arc(arc) } else { Some(NameRange::default()) };
             if let Some(names) = names {
-                rounds.note_unread(Source { group, arc, names, is_slow: false }, &goal.rest);
+                rounds.note_unread(Source { group, arc, names, is_slow: false, may_wait: false }, &goal.rest);
             }
         }
         rounds.sort_unread();
@@ -145,7 +147,9 @@ impl<'a, S: Shards> Rounds<'a, S> {
             if needed == 0 || self.is_late() || (self.goal.only_small && self.merged.is_full()) {
                 break;
             }
-            self.round(needed).await?;
+            // The nearer names may yet fill the page.
+            let behind = self.unread[1..needed].iter().take_while(|source| !source.may_wait);
+            self.round(1 + behind.count()).await?;
         }
         let (merged, nearest) = (&self.merged, self.unread.first().map(|source| &source.names));
         let known =
@@ -298,6 +302,10 @@ impl<'a, S: Shards> Rounds<'a, S> {
             return Err(Error::Unavailable("a shard has no index of names yet".into()));
         }
         self.as_of = min_as_of(self.as_of, response.as_of);
+        asking.source.may_wait = page.boundary.is_some()
+            && page.items.len() < asking.scan.limit as usize
+            && page.items.iter().map(NameItem::size_bytes).sum::<usize>()
+                < asking.scan.max_bytes as usize / 2;
         self.merged.add(page.items);
         asking.count += page.count;
         asking.source.is_slow = !page.is_indexed;

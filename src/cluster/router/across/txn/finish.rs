@@ -94,7 +94,7 @@ pub(crate) async fn settle_locked(
 }
 
 /// Resolves rows and ranges. The rows of a committed attempt must include all that its record lists.
-async fn conclude(
+pub(crate) async fn conclude(
     shards: &impl Participants,
     id: TxnId,
     Locked { rows, arcs }: Locked,

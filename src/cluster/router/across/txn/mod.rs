@@ -38,7 +38,7 @@ pub use self::{
     participants::{Decision, ExtendedDecision, Participants},
 };
 pub(crate) use self::{
-    finish::{Locked, settle_locked},
+    finish::{Locked, conclude, settle_locked},
     participants::{KeyClaim, released_reply},
 };
 use super::batch::WriteError;
@@ -245,7 +245,7 @@ impl<S: Participants> Driver<S> {
                 self.rows.divide(&self.shards).map_err(|error| WriteError::Failed(attempts.fail(error)))?;
             self.path = if parts.len() == 1 { "one_shard" } else { "two_phase" };
             let attempt = Attempt::new(&self.shards, &self.rows, idempotency_key.as_ref(), began, deadline);
-            let outcome = if self.is_read && parts.len() > 1 {
+            let outcome = if self.is_read && parts.len() > 1 && self.shards.has_journals() {
                 parts.retain(Part::is_used);
                 Box::pin(attempt.read(&parts, preview, (waits.then_some(rounds), lapse), permit)).await
             } else {

@@ -36,7 +36,7 @@ use quoring_api::{
 use quoring_core::{
     additions::{AddedReply, AnyReply},
     shard::{
-        ranges::{Extension, Found},
+        ranges::{Extension, Found, ReadStep},
         txn::{is_applied, is_failed_condition},
     },
 };
@@ -297,8 +297,7 @@ impl<'a, S: Participants> Attempt<'a, S> {
             let (writes, mut extension) =
                 (self.rows.writes[part.rows.clone()].to_vec(), self.rows.extension(part));
             extension.is_exclusive = manner == Manner::Exclusive;
-            extension.lapse_ms =
-                self.lapse.filter(|_| self.shards.has_journals()).map(|lapse| lapse.as_millis() as u32);
+            extension.read = self.lapse.map(|lapse| ReadStep::Lock { lapse_ms: lapse.as_millis() as u32 });
             match self.step(Step::Prepare { id: self.id_in(part), writes, age_ms }, extension).await? {
                 (Reply::Locked, ..)
                     if matches!(manner, Manner::Waits | Manner::Urgent) && Instant::now() < self.deadline => {
