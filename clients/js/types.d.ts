@@ -157,7 +157,7 @@ export interface Selection extends Bounds {
 export interface TransactOptions extends CallOptions {
   /**
    * The time for all runs. A request that has begun gets at least 2 s. By default the client's `timeout` applies, and
-   * begins again whenever a function ahead in the line for the same key finishes.
+   * does not count the wait behind other functions that get through.
    */
   timeout?: Duration;
 }

@@ -14,9 +14,6 @@ import { MAX_TRANSACTION_ITEMS } from "./transactions.js";
 /** @typedef {import("../types.js").Entry} Stored */
 /** @typedef {import("../types.js").Row} Row */
 
-/** @type {(condition: Condition) => string} Names the key or the range of a condition. */
-export const subjectOf = ({ members }) => JSON.stringify({ ...members, version: undefined, digest: undefined });
-
 /** @type {(cell: Cell) => string} */
 export const idOf = (cell) => JSON.stringify(cell);
 
@@ -131,6 +128,10 @@ export class Reads {
    */
   #accept(found, single, ranges) {
     const changed = found.find(({ cell, version }) => (this.versionOf(cell) ?? version) !== version);
+    // A function that fetches the values of a list of names would get only a little further each time.
+    if (changed && !this.conflict) {
+      for (const [id, { cell }] of this.#seen) if (!this.#entries.has(id)) this.#source.expect(cell);
+    }
     if (changed) this.conflict ??= new Conflict(`the cell ${idOf(changed.cell)} has changed between two reads`);
     if (this.conflict) throw this.conflict;
     if (ranges.length > MAX_RANGES) throw new RangeError(`a function may read ${MAX_RANGES} ranges`);

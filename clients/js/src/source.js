@@ -65,6 +65,11 @@ export class Source {
     return (known ?? (await outcomesOfTxn(this.view, gets, {}))).map((it, at) => it && new Entry(cells[at][1], it));
   }
 
+  /** @param {import("./ranges.js").Cell} cell Notes a read for the next run. */
+  expect(cell) {
+    this.#asked.set(JSON.stringify(cell), ops.get(cell));
+  }
+
   /** @type {(list: ListOperation) => Promise<Members>} */
   async list(list) {
     return (this.#lookUp([[list.toText(), list]]) ?? (await outcomesOfTxn(this.view, [list], {})))[0] ?? {};

@@ -4,21 +4,13 @@ import * as checks from "./checks.js";
 import { Conflict, LockLost, QuoringError, Unavailable } from "./errors.js";
 import { isPassing } from "./failures.js";
 import { Condition } from "./ops.js";
-import { subjectOf } from "./reads.js";
+import { Rivalry } from "./rivalry.js";
 import { Run } from "./run.js";
 import { Source } from "./source.js";
 import { now } from "./time.js";
 import { txn } from "./transactions.js";
-import { Turn } from "./turns.js";
 import { View } from "./view.js";
 
-const MIN_RUN_MS = 4;
-const MAX_BACKOFF_RUNS = 32;
-const MAX_BACKOFF_MS = 500;
-/** Within this time, a call's backoff shrinks to two runs, so the calls that have lost for longest try most often. */
-const AGING_MS = 4000;
-/** A turn lasts this long, and three runs more. */
-const TURN_MS = 100;
 /** A commit that began with less time would often end in doubt. */
 const MIN_REQUEST_MS = 2000;
 
@@ -44,45 +36,6 @@ class TimedView extends View {
   }
 }
 
-/** Decides when a function runs. Rivals in this client take turns, and a backoff separates those in others. */
-class Rivalry {
-  conflicts = 0;
-  began = now();
-  #fastestMs = Infinity;
-  #losses = 0;
-  #losingSince = Infinity;
-  #hasYielded = false;
-
-  /** @param {Turn} turn */
-  constructor(turn) {
-    this.turn = turn;
-  }
-
-  /** @param {Run} run Ends a first run that would spoil a rival's turn, or fail after that rival's commit. */
-  claim(run) {
-    if (this.conflicts) return;
-    const contested = run.reads.changedBy(run.written);
-    // The commit is not timed yet, and takes about twice as long as a read.
-    if (this.turn.ask(contested.map(subjectOf), TURN_MS + 6 * (now() - this.began))) return;
-    this.#hasYielded = true;
-    throw Object.assign(new Conflict("another function is changing what this one has read"), { failed: contested[0] });
-  }
-
-  /** @type {(conflict: Conflict, run: Run) => number} Asks for the next turn, and returns the pause at its start. */
-  noteConflict({ failed }, { reads, written }) {
-    if (++this.conflicts === 1 && (this.#hasYielded || !written.length)) return 0;
-    this.#losingSince = Math.min(this.#losingSince, now());
-    this.#fastestMs = Math.max(MIN_RUN_MS, Math.min(this.#fastestMs, now() - this.began));
-    const [runMs, youth] = [this.#fastestMs, 1 - (now() - this.#losingSince) / AGING_MS];
-    const longestMs = Math.min(runMs * Math.min(2 ** ++this.#losses, MAX_BACKOFF_RUNS), MAX_BACKOFF_MS) * youth;
-    const [pauseMs, contested] = [Math.random() * Math.max(2 * runMs, longestMs), reads.changedBy(written)];
-    // One change of a key that many functions only read does not make them rivals.
-    if (this.conflicts > 1 && failed instanceof Condition) contested.push(failed);
-    // A call that has to wait has lost to a rival in this client.
-    return this.turn.ask(contested.map(subjectOf), pauseMs + TURN_MS + 3 * runMs) ? pauseMs : 0;
-  }
-}
-
 /**
  * Commits a run, or validates its reads. It throws `Conflict` only if the function must run again.
  * @template T
@@ -105,7 +58,7 @@ async function attempt(view, run, rivalry, work, fenced) {
     else await fenced?.(view, [], {});
     return outcome;
   }
-  rivalry.claim(run);
+  await rivalry.beforeCommit(run);
   try {
     await send(view, [...conditions, ...outcome.writes], {});
     return outcome;
@@ -131,7 +84,7 @@ export async function transact(base, work, options, fenced) {
   const { connection } = base;
   const { timeout = connection.timeoutMs, signal } = checks.options(options, ["timeout", "signal"]);
   const view = new TimedView(base, checks.milliseconds(timeout, "timeout", 1, 2 ** 30), signal);
-  const [source, rivalry] = [new Source(view), new Rivalry(new Turn(connection))];
+  const [source, rivalry] = [new Source(view), new Rivalry(view, options.timeout === undefined)];
   /** @type {Conflict | undefined} */
   let conflict;
   let [isServed, hadWrites] = [false, false];
@@ -147,9 +100,7 @@ export async function transact(base, work, options, fenced) {
       } catch (error) {
         if (!signal?.aborted && error instanceof Conflict) {
           [conflict, hadWrites] = [error, run.written.length > 0];
-          const pauseMs = rivalry.noteConflict(error, run);
-          view.deadline = await rivalry.turn.wait(view.deadline, options.timeout ? 0 : view.timeoutMs, signal);
-          await connection.pauseUntil(Math.min(now() + pauseMs, view.deadline), signal);
+          await rivalry.afterConflict(error, run);
           continue;
         }
         outcome = { error };
@@ -160,7 +111,7 @@ export async function transact(base, work, options, fenced) {
       if (!(conflict && outcome.error instanceof Unavailable && now() >= view.deadline)) throw outcome.error;
     } while (now() < view.deadline || signal?.aborted);
   } finally {
-    rivalry.turn.leave(isServed);
+    rivalry.turn.end(isServed);
   }
   const runs = rivalry.conflicts;
   const text = `the transaction still had a conflict at its deadline, after ${runs} runs in ${view.timeoutMs} ms`;

@@ -8,6 +8,8 @@ import { Notifier, now } from "./time.js";
 
 /** How often the youngest call looks whether its line stands still. */
 const LOOK_MS = 50;
+/** The youngest go first for so long after a call has run out of time in its turn. The oldest would expire, too. */
+const RUSH_MS = 1000;
 
 class Line {
   /** @type {Turn[]} */
@@ -16,10 +18,12 @@ class Line {
   holder = null;
   stallsAt = -Infinity;
   servedAt = -Infinity;
+  rushesUntil = -Infinity;
 
   /** @param {Turn} turn */
   admits(turn) {
-    return (this.waiting[0] === turn && !this.holder) || (this.waiting.at(-1) === turn && this.stallsAt <= now());
+    const following = this.waiting.at(now() < this.rushesUntil ? -1 : 0);
+    return (following === turn && !this.holder) || (this.waiting.at(-1) === turn && this.stallsAt <= now());
   }
 
   /** @param {Turn} turn */
@@ -34,7 +38,7 @@ class Line {
 const linesOf = new WeakMap();
 let calls = 0;
 
-/** One call's place in the lines. The call must `leave` in any case. */
+/** One call's place in the lines. The call must `end` it in any case. */
 export class Turn {
   number = calls++;
   woken = new Notifier();
@@ -56,7 +60,7 @@ export class Turn {
    * @type {(keys: string[], ms: number) => boolean}
    */
   ask(keys, ms) {
-    this.leave(false);
+    this.#leave();
     [this.#ms, this.#isWaiting] = [ms, true];
     for (const key of new Set(keys)) {
       const line = this.#lines.get(key) ?? new Line();
@@ -80,10 +84,11 @@ export class Turn {
   }
 
   /**
-   * Waits for the turn, or the deadline. Returns the deadline, which lasts for `graceMs` after a rival's commit.
-   * @type {(deadline: number, graceMs: number, signal: AbortSignal | undefined) => Promise<number>}
+   * Waits for the turn, or the deadline, which it returns. A patient call counts no time while its line moves.
+   * @type {(deadline: number, isPatient: boolean, signal: AbortSignal | undefined) => Promise<number>}
    */
-  async wait(deadline, graceMs, signal) {
+  async wait(deadline, isPatient, signal) {
+    const graceMs = isPatient ? deadline - now() : -Infinity;
     let until = deadline;
     while (this.#isWaiting && !signal?.aborted) {
       until = Math.max(until, ...this.#own.map(([, line]) => line.servedAt + graceMs));
@@ -94,11 +99,28 @@ export class Turn {
     return until;
   }
 
+  /** @param {string} key */
+  hasLine(key) {
+    return this.#lines.has(key);
+  }
+
+  stepBack() {
+    this.#leave();
+    this.number = calls++;
+  }
+
   /** @param {boolean} isServed */
-  leave(isServed) {
+  end(isServed) {
+    for (const [, line] of this.#own) {
+      if (isServed) line.servedAt = now();
+      else if (line.holder === this) line.rushesUntil = now() + RUSH_MS;
+    }
+    this.#leave();
+  }
+
+  #leave() {
     for (const [key, line] of this.#own.splice(0)) {
       if (line.holder === this) [line.holder, line.stallsAt] = [null, now() + this.#ms];
-      if (isServed) line.servedAt = now();
       line.remove(this);
       if (!line.holder && !line.waiting.length && this.#lines.get(key) === line) this.#lines.delete(key);
     }

@@ -21,6 +21,9 @@ use crate::{home::process_id, listing::RangeJson};
 /// How often the youngest call looks whether its line stands still.
 const TURN_LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The youngest go first for so long after a call has run out of time in its turn. The oldest would, too.
+const RUSH_TIME: Duration = Duration::from_secs(1);
+
 /// What a condition is about.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Subject {
@@ -37,6 +40,8 @@ struct State {
     process: u32,
     calls: u64,
     lines: BTreeMap<Subject, Line>,
+    /// When a commit has last failed, and its subjects.
+    last_loss: Option<(Instant, Vec<Subject>)>,
 }
 
 #[derive(Debug, Default)]
@@ -45,6 +50,7 @@ struct Line {
     holder: Option<u64>,
     stalls_at: Option<Instant>,
     served_at: Option<Instant>,
+    rushes_until: Option<Instant>,
 }
 
 impl Line {
@@ -53,7 +59,10 @@ impl Line {
     }
 
     fn admits(&self, call: u64) -> bool {
-        (self.holder.is_none() && self.waiting.keys().next() == Some(&call))
+        let mut calls = self.waiting.keys();
+        let following =
+            if self.rushes_until > Some(Instant::now()) { calls.next_back() } else { calls.next() };
+        (self.holder.is_none() && following == Some(&call))
             || (self.ends_with(call) && self.stalls_at <= Some(Instant::now()))
     }
 
@@ -65,6 +74,22 @@ impl Line {
 }
 
 impl Lines {
+    pub(super) fn has(&self, subject: &Subject) -> bool {
+        self.lock().lines.contains_key(subject)
+    }
+
+    pub(super) fn note_loss(&self, subjects: Vec<Subject>) {
+        self.lock().last_loss = Some((Instant::now(), subjects));
+    }
+
+    /// Returns whether the last commit that has failed was recent, and had one of these subjects.
+    pub(super) fn has_lost(&self, subjects: &[Subject], within: Duration) -> bool {
+        self.lock()
+            .last_loss
+            .as_ref()
+            .is_some_and(|(at, lost)| at.elapsed() < within && subjects.iter().any(|it| lost.contains(it)))
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -105,8 +130,16 @@ impl<'a> Turn<'a> {
         self.take(&mut state)
     }
 
-    /// Waits for the turn, or the deadline. That lasts for `grace` after a rival has been served.
-    pub(super) async fn wait(&mut self, deadline: &mut Instant, grace: Duration) {
+    pub(super) fn step_back(&mut self) {
+        let mut state = self.lines.lock();
+        self.leave(&mut state);
+        state.calls += 1;
+        self.call = state.calls;
+    }
+
+    /// Waits for the turn, or the deadline. No time counts while the line moves.
+    pub(super) async fn wait(&mut self, deadline: &mut Instant) {
+        let grace = *deadline - Instant::now();
         while self.is_waiting {
             let until = {
                 let (mut state, now) = (self.lines.lock(), Instant::now());
@@ -144,7 +177,6 @@ impl<'a> Turn<'a> {
             if line.holder == Some(self.call) {
                 (line.holder, line.stalls_at) = (None, Some(Instant::now() + self.length));
             }
-            line.served_at = self.is_served.then(Instant::now).or(line.served_at);
             line.remove(self.call);
             if line.holder.is_none() && line.waiting.is_empty() {
                 state.lines.remove(&subject);
@@ -155,8 +187,17 @@ impl<'a> Turn<'a> {
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        let lines = self.lines;
-        self.leave(&mut lines.lock());
+        let mut state = self.lines.lock();
+        for subject in &self.subjects {
+            match state.lines.get_mut(subject) {
+                Some(line) if self.is_served => line.served_at = Some(Instant::now()),
+                Some(line) if line.holder == Some(self.call) => {
+                    line.rushes_until = Some(Instant::now() + RUSH_TIME)
+                }
+                _ => {}
+            }
+        }
+        self.leave(&mut state);
     }
 }
 
@@ -179,7 +220,7 @@ mod tests {
 
     fn has_turn(turn: &mut Turn<'_>) -> bool {
         let mut deadline = Instant::now() + LENGTH;
-        pin!(turn.wait(&mut deadline, LENGTH)).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+        pin!(turn.wait(&mut deadline)).poll(&mut Context::from_waker(Waker::noop())).is_ready()
     }
 
     #[tokio::test(start_paused = true)]
@@ -188,7 +229,8 @@ mod tests {
         let mut turns =
             [&["a", "b"][..], &["b", "a"], &["a"], &["a"], &["c"]].map(|keys| asking(&lines, keys));
         assert_eq!(turns.each_mut().map(has_turn), [true, false, false, false, true]);
-        let [first, mut turns @ ..] = turns;
+        let [mut first, mut turns @ ..] = turns;
+        first.is_served = true;
         drop(first);
         assert_eq!(turns.each_mut().map(has_turn), [true, false, false, true]);
         tokio::time::advance(LENGTH).await;
@@ -201,11 +243,23 @@ mod tests {
     async fn only_a_rival_that_was_served_moves_the_deadline() {
         for is_served in [false, true] {
             let (lines, now) = (Lines::default(), Instant::now());
-            let ([mut first, mut second], mut deadline) = ([(); 2].map(|()| asking(&lines, &["a"])), now);
+            let ([mut first, mut second], mut deadline) =
+                ([(); 2].map(|()| asking(&lines, &["a"])), now + LENGTH);
             first.is_served = is_served;
-            drop(first);
-            second.wait(&mut deadline, LENGTH).await;
-            assert_eq!(deadline > now, is_served);
+            let rival = async {
+                tokio::time::sleep(LENGTH / 2).await;
+                drop(first);
+            };
+            tokio::join!(second.wait(&mut deadline), rival);
+            assert_eq!(deadline > now + LENGTH, is_served);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_youngest_follows_a_call_that_has_run_out_of_time() {
+        let lines = Lines::default();
+        let [first, mut turns @ ..] = [(); 3].map(|()| asking(&lines, &["a"]));
+        drop(first);
+        assert_eq!(turns.each_mut().map(has_turn), [false, true]);
     }
 }

@@ -41,8 +41,8 @@ static SCRIPTS: &[(&str, &str)] = embed! {
 static CLIENT: &[(&str, &str)] = embed_client! {
     "births.js" "cells.js" "checks.js" "client.js" "connection.js" "errors.js" "failures.js" "gate.js" "index.js"
     "leaders.js" "lease.js" "lists.js" "lock.js" "mirror.js" "nodes.js" "ops.js" "positions.js" "ranges.js" "reads.js"
-    "registration.js" "run.js" "slots.js" "source.js" "time.js" "token.js" "transact.js" "transactions.js"
-    "turns.js" "values.js" "view.js" "waiting.js" "watch.js" "writes.js" "xxh3.js"
+    "registration.js" "rivalry.js" "run.js" "slots.js" "source.js" "time.js" "token.js" "transact.js"
+    "transactions.js" "turns.js" "values.js" "view.js" "waiting.js" "watch.js" "writes.js" "xxh3.js"
 };
 
 pub(super) const STYLE_TYPE: &str = "text/css; charset=utf-8";

@@ -40,15 +40,18 @@ class Lists(Cells):
             "values": "true" if values else "false",
         }
         left = None if limit is None else _checks.integer(limit, "limit", 1)
-        query["limit"] = None if left is None else str(min(left, PAGE_ITEMS))
+        # A list of values skips the folders, which may fill any number of small pages.
+        is_exact = not (values and delimiter)
+        query["limit"] = str(min(left, PAGE_ITEMS)) if left and is_exact else None
         async for page in self._pages(_path(table), query):
+            if left:
+                items = page["keys" if table is None else "rows"]
+                del items[left:]
+                left -= len(items) + len(page.get("prefixes", []) if is_exact else [])
+                query["limit"] = str(min(left, PAGE_ITEMS)) if is_exact else None
             yield page
-            if left is not None:
-                # Only a list of names shows the folders.
-                left -= len(page["keys" if table is None else "rows"]) + len([] if values else page.get("prefixes", []))
-                if left <= 0:
-                    return
-                query["limit"] = str(min(left, PAGE_ITEMS))
+            if left == 0:
+                return
 
     async def list(
         self,

@@ -17,9 +17,10 @@ from .ops import Condition, Operation
 _LATE_USE = "this transaction has ended; use it only while its function runs, and await all tasks that use it"
 
 
-def subject_of(condition: Condition) -> tuple[tuple[str, object], ...]:
+def subject_of(condition: Condition, has_bounds: bool = True) -> tuple[tuple[str, object], ...]:
     """Returns the members that name the key or the range of a condition."""
-    return tuple(item for item in condition.members.items() if item[0] not in ("digest", "version"))
+    others = ("digest", "version") if has_bounds else ("digest", "version", "from", "to")
+    return tuple(item for item in condition.members.items() if item[0] not in others)
 
 
 class Outdated(Conflict):
@@ -136,6 +137,9 @@ class Reads:
     def _note(self, cell: Cell, entry: Entry | None, has_value: bool = True) -> None:
         earlier = self.cells.get(cell)
         if self._knows(cell) and (earlier and earlier.version) != (entry and entry.version):
+            # The function fetches the values of a list of names, and would get only a little further each time.
+            if cell in self._bare:
+                self.source.expect([ops.get(other) for other in self._bare])
             raise Outdated(_unchanged(cell, earlier))
         if cell not in self.cells or cell in self._bare:
             self.cells[cell] = entry

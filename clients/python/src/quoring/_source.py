@@ -45,9 +45,14 @@ class Source:
             # The values may be too large for one request.
             self._wanted = {}
 
-    async def read(self, operations: list[Operation]) -> list[Members]:
+    def expect(self, operations: list[Operation]) -> dict[Hashable, Operation]:
+        """Notes reads for the next run, and returns them by their names."""
         asked: dict[Hashable, Operation] = {(it.kind, it.key, *it.options.items()): it for it in operations}
         self._asked |= asked
+        return asked
+
+    async def read(self, operations: list[Operation]) -> list[Members]:
+        asked = self.expect(operations)
         if asked.keys() <= self._fetched.keys():
             self._uses_fetched = True
             return [self._fetched[name] for name in asked]

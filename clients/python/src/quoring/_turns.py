@@ -20,6 +20,8 @@ from ._runtime import Runtime, Signal, clock
 
 LOOK_SECONDS = 0.05
 """How often the youngest call looks whether its line stands still."""
+RUSH_SECONDS = 1.0
+"""The youngest go first for so long after a call has run out of time in its turn. The oldest would expire, too."""
 
 _NUMBER = attrgetter("number")
 
@@ -30,9 +32,11 @@ class _Line:
     holder: Turn | None = None
     stalls_at: float = -math.inf
     served_at: float = -math.inf
+    rushes_until: float = -math.inf
 
     def admits(self, turn: Turn) -> bool:
-        return (self.waiting[0] is turn and not self.holder) or (self.waiting[-1] is turn and self.stalls_at <= clock())
+        following = self.waiting[-1 if clock() < self.rushes_until else 0]
+        return (following is turn and not self.holder) or (self.waiting[-1] is turn and self.stalls_at <= clock())
 
     def wake(self) -> None:
         for turn in self.waiting[:1] + self.waiting[-1:]:
@@ -45,12 +49,14 @@ class Lines:
     def __init__(self, runtime: Runtime) -> None:
         self.runtime = runtime
         self.by_key: dict[Hashable, _Line] = {}
+        self.last_loss: tuple[float, list[Hashable]] = (-math.inf, [])
+        """When a commit has last failed, and its keys."""
         self.numbers = itertools.count()
         self.guard = threading.RLock()
 
 
 class Turn:
-    """One call's place in the lines. The call must `leave` in any case."""
+    """One call's place in the lines. The call must `end` it in any case."""
 
     def __init__(self, lines: Lines) -> None:
         self.number = next(lines.numbers)
@@ -64,7 +70,7 @@ class Turn:
     def ask(self, keys: Iterable[Hashable], seconds: float) -> bool:
         """Gives up any other keys, and asks to have these for some time. Returns whether the call has them now."""
         with self._lines.guard:
-            self.leave()
+            self._leave()
             self._own = {key: self._lines.by_key.setdefault(key, _Line()) for key in keys}
             self._seconds, self._is_waiting = seconds, True
             for line in self._own.values():
@@ -84,8 +90,9 @@ class Turn:
                         line.wake()
             return not self._is_waiting
 
-    async def wait(self, deadline: float, grace: float) -> float:
-        """Waits for the turn, or the deadline. Returns the deadline, which lasts for `grace` after a rival's commit."""
+    async def wait(self, deadline: float, is_patient: bool) -> float:
+        """Waits for the turn, or the deadline, which it returns. A patient call counts no time while its line moves."""
+        grace = deadline - clock() if is_patient else -math.inf
         self.signal = self.signal or self._lines.runtime.signal()
         while self._is_waiting:
             deadline = max(deadline, *(line.served_at + grace for line in self._own.values()))
@@ -95,7 +102,19 @@ class Turn:
             await self.signal.until(lambda: self.is_woken, min(left, LOOK_SECONDS) if is_last else left)
         return deadline
 
-    def leave(self, is_served: bool = False) -> None:
+    def step_back(self) -> None:
+        self._leave()
+        self.number = next(self._lines.numbers)
+
+    def end(self, is_served: bool) -> None:
+        for line in self._own.values():
+            if is_served:
+                line.served_at = clock()
+            elif line.holder is self:
+                line.rushes_until = clock() + RUSH_SECONDS
+        self._leave()
+
+    def _leave(self) -> None:
         with self._lines.guard:
             own, self._own = self._own, {}
             for key, line in own.items():
@@ -103,8 +122,6 @@ class Turn:
                     line.holder, line.stalls_at = None, clock() + self._seconds
                 elif self in line.waiting:
                     line.waiting.remove(self)
-                if is_served:
-                    line.served_at = clock()
                 line.wake()
                 if not line.holder and not line.waiting and self._lines.by_key.get(key) is line:
                     del self._lines.by_key[key]

@@ -11,7 +11,7 @@ use std::{
 };
 
 use quoring_api::error::Outcome;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     rivalry::Rivalry,
@@ -41,8 +41,8 @@ impl Client {
     /// it has had conflicts, the error is [`Error::is_precondition_failed`]. A commit that has begun gets a
     /// timeout of its own to learn its outcome, and otherwise is [`Error::may_have_been_applied`].
     ///
-    /// Functions of one client that change what they both read take turns. While a function waits, its
-    /// timeout begins again whenever a function ahead of it finishes.
+    /// Functions of one client that change what they both read take turns. The timeout does not count the
+    /// wait behind functions that get through. Use `tokio::time::timeout` for a fixed deadline.
     ///
     /// ```no_run
     /// # use quoring_client::{Client, Error, Key, ListOptions, Names};
@@ -74,12 +74,13 @@ impl Client {
         E: From<Error>,
         F: Future<Output = Result<T, E>>,
     {
-        let (mut deadline, mut rivalry) = (Instant::now() + self.timeout(), Rivalry::new(&self.lines));
+        let mut rivalry = Rivalry::new(&self.lines, Instant::now() + self.timeout());
         let (mut source, mut has_writes) = (Source::default(), false);
         loop {
             if rivalry.conflicts > 0 {
                 rivalry.began = Instant::now();
-                let Ok(fetched) = timeout_at(deadline, Box::pin(source.fetch_again(self, has_writes))).await
+                let Ok(fetched) =
+                    timeout_at(rivalry.deadline, Box::pin(source.fetch_again(self, has_writes))).await
                 else {
                     break;
                 };
@@ -92,15 +93,15 @@ impl Client {
                     Ok(poll) => poll.map(Ok),
                     Err(panic) => Poll::Ready(Err(panic)),
                 });
-            let Ok(result) = timeout_at(deadline, caught).await else { break };
+            let Ok(result) = timeout_at(rivalry.deadline, caught).await else { break };
             let has_succeeded = matches!(result, Ok(Ok(_)));
             let mut run = tx.0.end();
             let contested = run.reads.changed_by(&run.writes);
             has_writes = !run.writes.is_empty();
             let mut failed = None;
-            if !has_succeeded || run.failure.is_some() || rivalry.may_commit(&contested) {
+            if !has_succeeded || run.failure.is_some() || rivalry.may_commit(&contested).await {
                 let concluded = Box::pin(self.conclude(&mut run, has_succeeded, fence)).await;
-                rivalry.turn.is_served = concluded.is_ok();
+                rivalry.turn.is_served = concluded.as_ref().err().is_none_or(Error::is_refused);
                 match concluded {
                     Ok(()) => return result.unwrap_or_else(|panic| resume_unwind(panic)),
                     Err(error) if error.may_have_been_applied() => return Err(error.into()),
@@ -117,13 +118,8 @@ impl Client {
             }
             drop((result, run.reads, run.writes));
             source = run.source;
-            let pause = rivalry.note_conflict(failed, contested, has_writes);
-            rivalry.turn.wait(&mut deadline, self.timeout()).await;
-            if Instant::now() + pause >= deadline {
+            if !Box::pin(rivalry.after_conflict(failed, contested, has_writes)).await {
                 break;
-            }
-            if !pause.is_zero() {
-                sleep(pause).await;
             }
         }
         Err(Error::out_of_time(self.server(), self.timeout(), rivalry.conflicts).into())

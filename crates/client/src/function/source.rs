@@ -18,7 +18,7 @@ pub(super) const MAX_FUNCTION_LISTS: usize = 100;
 pub(super) struct Source {
     cells: BTreeMap<CellName, Option<BatchReply>>,
     lists: Vec<(ListJson, Option<BatchReply>)>,
-    asked_cells: BTreeSet<CellName>,
+    pub(super) asked_cells: BTreeSet<CellName>,
     asked_lists: Vec<ListJson>,
     requests: usize,
     uses_fetched: bool,

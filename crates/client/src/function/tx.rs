@@ -79,7 +79,12 @@ impl Tx {
             let found = Box::pin(self.fetch(&unknown)).await;
             self.with_run(|run| {
                 for (cell, found) in unknown.into_iter().zip(found?) {
-                    run.reads.note(cell, found).map_err(|Contradiction| self.contradiction())?;
+                    if run.reads.note(cell, found).is_err() {
+                        // A function that fetches the values of listed names would get only a little further.
+                        let bare = run.reads.present.iter().filter(|(_, known)| known.bytes.is_none());
+                        run.source.asked_cells.extend(bare.map(|(cell, _)| cell.clone()));
+                        return Err(self.contradiction());
+                    }
                 }
                 Ok(())
             })?;
