@@ -8,7 +8,7 @@ import { Notifier, now } from "./time.js";
 
 /** How often the youngest call looks whether its line stands still. */
 const LOOK_MS = 50;
-/** The youngest go first for so long after a call has run out of time in its turn. The oldest would expire, too. */
+/** How long the youngest go first after a call has run out of time in its turn. The oldest would expire, too. */
 const RUSH_MS = 1000;
 
 class Line {

@@ -21,7 +21,7 @@ use crate::{home::process_id, listing::RangeJson};
 /// How often the youngest call looks whether its line stands still.
 const TURN_LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The youngest go first for so long after a call has run out of time in its turn. The oldest would, too.
+/// How long the youngest go first after a call has run out of time in its turn. The oldest would, too.
 const RUSH_TIME: Duration = Duration::from_secs(1);
 
 /// What a condition is about.

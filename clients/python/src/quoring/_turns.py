@@ -21,7 +21,7 @@ from ._runtime import Runtime, Signal, clock
 LOOK_SECONDS = 0.05
 """How often the youngest call looks whether its line stands still."""
 RUSH_SECONDS = 1.0
-"""The youngest go first for so long after a call has run out of time in its turn. The oldest would expire, too."""
+"""How long the youngest go first after a call has run out of time in its turn. The oldest would expire, too."""
 
 _NUMBER = attrgetter("number")
 
