@@ -8,6 +8,7 @@ use quoring::cluster::{
         Consistency,
         across::{
             names::{self, NameSelection},
+            scan,
             txn::Participants as _,
         },
     },
@@ -208,5 +209,26 @@ fn a_large_write_that_waits_for_a_lock_holds_up_no_other() {
         world.ticks(100)?;
         put_text(world, at, &free, "0".repeat(100_000))?.map_err(violation)?;
         require(open(world).0 == 1, "the other write ends before the lock does")
+    });
+}
+
+#[test]
+fn a_page_in_ring_order_waits_for_no_intent_behind_it() {
+    play("readers", 1, &spec(), |world, _| {
+        let mut all = ["a", "b", "c"].map(|prefix| rows(world, prefix)).concat();
+        all.sort_by_key(|row| position(row));
+        all.iter().try_for_each(|row| write(world, GATEWAY, row, 1))?;
+        leave_locked(world, &all[8])?;
+        for limit in 5..=8 {
+            let page = run_on(world, GATEWAY, move |node, deadline| async move {
+                let (table, consistency) = (TABLE.into(), Consistency::Linearizable);
+                let (prefix, from, to, column, values) = Default::default();
+                let selection = scan::Selection { table, prefix, from, to, column, values, consistency };
+                scan::page(node.router(), &selection, None, limit, deadline).await
+            })?;
+            let found = (page.map_err(violation)?.rows.len(), open(world).0);
+            require(found == (limit as usize, 1), &format!("a page of {limit} ends with {found:?}"))?;
+        }
+        Ok(())
     });
 }

@@ -2,6 +2,8 @@
 //! them at once the fewer rows they have. Its place is defined by position and row alone, so that a list
 //! stays complete and without repeats while shards move, change leader or split.
 
+use std::time::Duration;
+
 use futures_util::{StreamExt as _, stream::FuturesOrdered};
 use quoring_api::{
     command::{Scan, ScannedRow},
@@ -10,7 +12,7 @@ use quoring_api::{
     names::NameRange,
 };
 use quoring_core::{ring::map::ClusterMap, ring::partitioner::AnyPartitioner};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::shards::{MAX_MAP_RETRIES, MAX_PARALLEL_SHARDS, Shards, initial_as_of, min_as_of};
 use crate::{
@@ -66,6 +68,10 @@ pub struct RowPage {
     pub as_of: Option<Moment>,
 }
 
+/// How long a page waits for a shard that was asked for more rows than it still lacks. That shard may be
+/// waiting for an intent among the further rows.
+const SURPLUS_PATIENCE: Duration = Duration::from_millis(250);
+
 /// Reads up to `limit` rows after `after`. A page ends early when half of its time is over, even without
 /// a row: otherwise filters that match little, dead cells and rows too large to be read would make every
 /// attempt time out.
@@ -101,7 +107,14 @@ pub async fn page(
         }));
         let mut all_done = true;
         for (key_range, _) in &targets {
-            let Some(shard_page) = shard_pages.next().await else { break };
+            let shard_page = match limit - page.rows.len() as u32 == wanted {
+                true => shard_pages.next().await,
+                false => timeout(SURPLUS_PATIENCE, shard_pages.next()).await.unwrap_or_default(),
+            };
+            let Some(shard_page) = shard_page else {
+                all_done = false;
+                break;
+            };
             let shard_page = match shard_page {
                 // The map is old, or ahead of the shard: read it again.
                 Err(Error::WrongShard { .. }) if map_retries < MAX_MAP_RETRIES => {

@@ -61,9 +61,13 @@ const MAX_WAITING_ROUNDS: usize = 24;
 /// The previews after which a transaction that only reads locks its ranges instead.
 const MAX_SNAPSHOT_PREVIEWS: usize = 3;
 
-/// How long the locks of a read may hold a write up. The time doubles whenever it was too short, until
-/// [`SETTLE_AFTER`] ends them.
+/// The least time for which the locks of a read may hold a write up. It grows whenever it was too short,
+/// until [`SETTLE_AFTER`] ends them.
 const FIRST_READ_LAPSE: Duration = Duration::from_millis(300);
+
+/// A read may have to lock its shards one by one. For each, it allows as long as it has tried without locks,
+/// and at most this.
+const READ_LAPSE_PER_SHARD: Duration = Duration::from_millis(100);
 
 /// A transaction.
 #[derive(Debug, Clone)]
@@ -143,7 +147,8 @@ async fn drive<S: Participants>(
     let previews = Previews::new(memory.map(|budget| budget.nothing()));
     // An answer that has to be remembered goes through the home's log.
     let is_read = idempotency_key.is_none() && !rows.writes.iter().any(may_change);
-    let mut driver = Driver { shards, rows, previews, deadline, path: "snapshot", is_read };
+    let mut driver =
+        Driver { shards, rows, previews, deadline, path: "snapshot", is_read, arrived: Instant::now() };
 
     let read = if is_read { driver.read(has_memory).await } else { Err(Miss::Busy) };
     let result = match read {
@@ -193,6 +198,7 @@ struct Driver<S> {
     path: &'static str,
     /// Whether it only reads, and needs no record.
     is_read: bool,
+    arrived: Instant,
 }
 
 impl<S: Participants> Driver<S> {
@@ -238,8 +244,17 @@ impl<S: Participants> Driver<S> {
     ) -> Result<ExtendedDecision, WriteError> {
         let (began, mut attempts, mut is_in_doubt) = (Instant::now(), Attempts::default(), false);
         let (deadline, mut waits, mut rounds, mut retries) = (self.deadline, false, MAX_WAITING_ROUNDS, 0);
-        let mut lapse = FIRST_READ_LAPSE;
+        let (mut lapse, per_shard) = (FIRST_READ_LAPSE, READ_LAPSE_PER_SHARD.min(began - self.arrived));
+        let mut attempted = began;
         loop {
+            // The writers may have gone, or another reader's locks may keep the cells still.
+            if self.is_read
+                && attempted.elapsed() >= FIRST_READ_LAPSE
+                && let Ok(decision) = Box::pin(self.read(true)).await
+            {
+                return Ok(decision);
+            }
+            attempted = Instant::now();
             let preview = beside(claim.clone(), pin!(self.preview(true))).await;
             let mut parts =
                 self.rows.divide(&self.shards).map_err(|error| WriteError::Failed(attempts.fail(error)))?;
@@ -247,6 +262,7 @@ impl<S: Participants> Driver<S> {
             let attempt = Attempt::new(&self.shards, &self.rows, idempotency_key.as_ref(), began, deadline);
             let outcome = if self.is_read && parts.len() > 1 && self.shards.has_journals() {
                 parts.retain(Part::is_used);
+                lapse = lapse.max(per_shard * parts.len() as u32).min(SETTLE_AFTER);
                 Box::pin(attempt.read(&parts, preview, (waits.then_some(rounds), lapse), permit)).await
             } else {
                 attempt.run(&parts, preview, claim.clone(), waits.then_some(rounds), permit).await
@@ -266,7 +282,7 @@ impl<S: Participants> Driver<S> {
                 }
                 // Prepares in ring order may be too slow for a transaction over many shards.
                 Err(Failure::Outdated) => {
-                    (waits, rounds, lapse) = (false, rounds.div_ceil(2), SETTLE_AFTER.min(2 * lapse));
+                    (waits, rounds, lapse) = (false, rounds.div_ceil(2), lapse.max(2 * attempted.elapsed()));
                     stayed_busy()
                 }
                 Err(Failure::Transient(error)) => error,

@@ -290,6 +290,9 @@ impl<'a, S: Participants> Attempt<'a, S> {
     }
 
     async fn prepare(&self, part: &Part, manner: Manner) -> Result<Answer, Error> {
+        // A read that holds nothing yet loses nothing by trying without locks again.
+        let persists = matches!(manner, Manner::Waits | Manner::Urgent)
+            && (self.lapse.is_none() || !self.locked.is_empty());
         loop {
             let age_ms =
                 u32::try_from(self.began.elapsed().as_millis()).ok().filter(|_| manner != Manner::Urgent);
@@ -299,9 +302,7 @@ impl<'a, S: Participants> Attempt<'a, S> {
             extension.is_exclusive = manner == Manner::Exclusive;
             extension.read = self.lapse.map(|lapse| ReadStep::Lock { lapse_ms: lapse.as_millis() as u32 });
             match self.step(Step::Prepare { id: self.id_in(part), writes, age_ms }, extension).await? {
-                (Reply::Locked, ..)
-                    if matches!(manner, Manner::Waits | Manner::Urgent) && Instant::now() < self.deadline => {
-                }
+                (Reply::Locked, ..) if persists && Instant::now() < self.deadline => {}
                 reply => return Ok(reply),
             }
         }
