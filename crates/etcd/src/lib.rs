@@ -2,6 +2,8 @@
 //! these types. A message without fields is `()`.
 
 mod cluster;
+#[doc(hidden)]
+pub mod internal;
 mod kv;
 mod lease;
 mod watch;

@@ -27,6 +27,9 @@ pub struct Keyspace {
     pub size_bytes: u64,
     /// The size beyond which puts are refused.
     pub quota_bytes: u64,
+    /// The history that automatic compaction keeps, such as `1h`. The field is absent while that is off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auto_compaction: Option<String>,
     /// The number of keys.
     pub keys: u64,
     /// The number of leases.
@@ -65,6 +68,8 @@ pub struct KeyspaceSettings {
     /// A lower revision is raised to at least this one, which compacts all history and ends all watches.
     #[serde(default, deserialize_with = "integer")]
     pub min_revision: Option<u64>,
+    /// The history that automatic compaction keeps, such as `1h`, or `off`, which is the default.
+    pub auto_compaction: Option<String>,
     /// The common names of further client certificates that reach this keyspace. A name may end with `*`.
     pub certificates: Option<Vec<String>>,
 }

@@ -56,6 +56,9 @@ impl ClusterVersion {
     /// Leaders confirm reads by their journals, and the locks of a read say when they lapse.
     #[doc(hidden)]
     pub const JOURNALS: Self = Self(13);
+    /// Keyspaces have wider limits, compact by themselves, and can be exported.
+    #[doc(hidden)]
+    pub const TENANTS: Self = Self(13);
 }
 
 /// The versions that this binary supports.

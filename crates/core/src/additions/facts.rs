@@ -17,7 +17,7 @@ pub fn starts_timer(proposal: &AddedProposal) -> bool {
     use AddedProposal as Added;
     match proposal {
         Added::Consul(write) => matches!(write.change, consul::Change::Create(..)),
-        Added::Etcd(write) => {
+        Added::Etcd(write) | Added::WideEtcd(write) => {
             matches!(write.change, etcd::Change::Grant { .. } | etcd::Change::FinishRestore { .. })
         }
         Added::Step(step) | Added::ReadStep(step, _) => {
@@ -33,7 +33,9 @@ pub fn span_of_proposal(proposal: &AddedProposal, partitioner: AnyPartitioner) -
     use AddedProposal as Added;
     match proposal {
         Added::Consul(write) => Some(span_of_row(&consul::row(&write.datacenter), partitioner)),
-        Added::Etcd(write) => Some(span_of_row(&etcd::row(&write.keyspace), partitioner)),
+        Added::Etcd(write) | Added::WideEtcd(write) => {
+            Some(span_of_row(&etcd::row(&write.keyspace), partitioner))
+        }
         Added::Step(step) | Added::ReadStep(step, _) => {
             (!step.0.is_repeatable()).then(|| step.1.span(&step.0, partitioner))
         }
@@ -53,7 +55,7 @@ pub fn span_of_query(query: &AddedQuery, partitioner: AnyPartitioner) -> Option<
             let positions = read.writes.iter().map(|write| partitioner.position(&write.row)).chain(ends);
             positions.clone().min().zip(positions.max())
         }
-        AddedQuery::Keyspaces | AddedQuery::Confirm(_) => None,
+        AddedQuery::Keyspaces | AddedQuery::Retentions | AddedQuery::Confirm(_) => None,
     }
 }
 
@@ -66,7 +68,9 @@ pub fn awaited_ranges(query: &AddedQuery) -> Vec<&Range> {
         AddedQuery::Snapshot(_, extension) => of(extension),
         AddedQuery::Read(read) => of(&read.extension),
         AddedQuery::Confirm(confirm) => confirm.ranges.iter().collect(),
-        AddedQuery::Consul(_) | AddedQuery::Etcd(_) | AddedQuery::Keyspaces => Vec::new(),
+        AddedQuery::Consul(_) | AddedQuery::Etcd(_) | AddedQuery::Keyspaces | AddedQuery::Retentions => {
+            Vec::new()
+        }
     }
 }
 

@@ -106,6 +106,9 @@ pub enum AddedProposal {
     /// Works as [`Self::Step`], for a transaction that only reads.
     #[doc(hidden)]
     ReadStep(Box<(Step, Extension)>, ReadStep),
+    /// Works as [`Self::Etcd`], within wider limits.
+    #[doc(hidden)]
+    WideEtcd(etcd::Write),
 }
 
 /// The replies that [`Reply`] lacks. An added proposal still refuses by `Reply::Locked` or
@@ -137,6 +140,9 @@ pub enum AddedQuery {
     Read(Box<reads::Read>),
     #[doc(hidden)]
     Confirm(Box<reads::Confirm>),
+    /// Lists the keyspaces of a shard that compact by themselves.
+    #[doc(hidden)]
+    Retentions,
 }
 
 /// The results that [`QueryResult`] lacks.
@@ -151,6 +157,9 @@ pub enum AddedResult {
     Read(Box<reads::Answer>),
     #[doc(hidden)]
     Confirmed(bool),
+    /// Each keyspace comes with its retention in milliseconds.
+    #[doc(hidden)]
+    Retentions(Vec<(String, u64)>),
 }
 
 /// The entries of the coordinators' log that [`Command`] lacks.
@@ -179,7 +188,8 @@ impl AddedProposal {
             Self::Consul(write) => write.change.since(),
             Self::Resume(_) | Self::ResumeSources(_) => ClusterVersion::SERVED_TIME,
             Self::Step(_) => ClusterVersion::RANGES,
-            Self::Etcd(_) => ClusterVersion::ETCD,
+            Self::Etcd(write) => write.change.since(),
+            Self::WideEtcd(_) => ClusterVersion::TENANTS,
             Self::KeepBirths { .. } => ClusterVersion::BIRTHS,
             Self::PrepareSplit { .. } => ClusterVersion::LARGE_SHARDS,
             Self::ReadStep(..) => ClusterVersion::JOURNALS,
@@ -194,6 +204,7 @@ impl AddedProposal {
             | Self::Pause(_)
             | Self::Consul(_)
             | Self::Etcd(_)
+            | Self::WideEtcd(_)
             | Self::PrepareSplit { .. }
             | Self::KeepBirths { .. }
             | Self::Resume(_)
@@ -217,7 +228,7 @@ impl AddedProposal {
             | Self::ResumeSources(_) => Ok(false),
             Self::Consul(write) => consul::grows(view, shard, write, now),
             Self::PrepareSplit { at, .. } => Ok(at.is_some()),
-            Self::Etcd(write) => Ok(write.change.grows()),
+            Self::Etcd(write) | Self::WideEtcd(write) => Ok(write.change.grows()),
             Self::Step(step) | Self::ReadStep(step, _) => shard::txn::grows(view, shard, &step.0),
         }
     }
@@ -229,7 +240,9 @@ impl AddedQuery {
         match self {
             Self::Consul(read) => read.question.since(),
             Self::Snapshot(..) => ClusterVersion::RANGES,
-            Self::Etcd(_) | Self::Keyspaces => ClusterVersion::ETCD,
+            Self::Etcd(read) => read.question.since(),
+            Self::Keyspaces => ClusterVersion::ETCD,
+            Self::Retentions => ClusterVersion::TENANTS,
             Self::Read(_) | Self::Confirm(_) => ClusterVersion::JOURNALS,
         }
     }
@@ -237,7 +250,7 @@ impl AddedQuery {
     /// Returns the rows whose intents a linearizable read must not pass.
     pub fn rows(&self) -> Vec<&str> {
         match self {
-            Self::Consul(_) | Self::Etcd(_) | Self::Keyspaces => Vec::new(),
+            Self::Consul(_) | Self::Etcd(_) | Self::Keyspaces | Self::Retentions => Vec::new(),
             Self::Snapshot(writes, _) => rows_of(writes),
             Self::Read(read) => rows_of(&read.writes),
             Self::Confirm(confirm) => confirm.cells.iter().map(|[row, ..]| row.as_str()).collect(),
@@ -323,10 +336,18 @@ fn apply_added(
     birth: Option<Timestamp>,
     stamp: EntryTime,
 ) -> Result<(AnyReply, Vec<Effect>), Fatal> {
-    if !matches!(proposal, AddedProposal::Consul(_) | AddedProposal::Step(_) | AddedProposal::Etcd(_)) {
+    if !matches!(
+        proposal,
+        AddedProposal::Consul(_)
+            | AddedProposal::Step(_)
+            | AddedProposal::Etcd(_)
+            | AddedProposal::WideEtcd(_)
+    ) {
         run.finish(state);
     }
     let (shard, done) = (run.shard(), |()| Reply::Done(Vec::new()));
+    let rules =
+        if matches!(proposal, AddedProposal::Etcd(_)) { etcd::Rules::First } else { etcd::Rules::Wide };
     let reply = match proposal {
         AddedProposal::Revise => revision::begin(state, shard).map(done)?,
         AddedProposal::KeepBirths { floor, limits } => {
@@ -360,10 +381,12 @@ fn apply_added(
             }
             None => Reply::WrongShard,
         },
-        AddedProposal::Etcd(write) => match run.apply_etcd(state, &write, stamp)? {
-            Some(answer) => return Ok((Extended::Added(AddedReply::Etcd(answer)), Vec::new())),
-            None => Reply::WrongShard,
-        },
+        AddedProposal::Etcd(write) | AddedProposal::WideEtcd(write) => {
+            match run.apply_etcd(state, (&write, rules), stamp)? {
+                Some(answer) => return Ok((Extended::Added(AddedReply::Etcd(answer)), Vec::new())),
+                None => Reply::WrongShard,
+            }
+        }
         AddedProposal::ReadStep(mut step, read) => {
             step.1.read = Some(read);
             return apply_added(run, state, AddedProposal::Step(step), birth, stamp);
@@ -459,6 +482,16 @@ pub fn read(
         Extended::Added(AddedQuery::Keyspaces) => {
             Ok(settled(etcd::in_arc(view, shard, key_range)?, AddedResult::Keyspaces))
         }
+        Extended::Added(AddedQuery::Retentions) => {
+            let Some((all, version)) = etcd::in_arc(view, shard, key_range)? else { return Ok(None) };
+            let mut found = Vec::new();
+            for status in all {
+                found.extend(
+                    etcd::upkeep::retention_ms(view, shard, &status.name)?.map(|ms| (status.name, ms)),
+                );
+            }
+            Ok(settled(Some((found, version)), AddedResult::Retentions))
+        }
     }
 }
 
@@ -527,6 +560,7 @@ mod tests {
                 ),
                 "0a | 04 00 | 00*9 | 00 05",
             ),
+            (AddedProposal::WideEtcd(etcd::Write::new("k", 4, etcd::Change::Sweep)), "0b | 01 'k' 04 | 06"),
         ]);
         check_variants(&[
             (AddedCommand::ForgetBackup("i".into()), "00 | 01 'i'"),

@@ -79,14 +79,13 @@ pub struct CommandRun {
     /// The counters, if they are newer than those in the state.
     meta: Option<Meta>,
     recorder: Recorder,
-    /// The work that the entry has done for keyspaces.
-    etcd_work: u64,
+    etcd_meter: etcd::Meter,
 }
 
 impl CommandRun {
     /// Creates a run without commands.
     pub fn of(shard: AnyShard) -> Self {
-        Self { shard, meta: None, recorder: Recorder::new(shard.group), etcd_work: 0 }
+        Self { shard, meta: None, recorder: Recorder::new(shard.group), etcd_meter: etcd::Meter::default() }
     }
 
     pub(crate) fn shard(&self) -> AnyShard {
@@ -216,14 +215,20 @@ impl CommandRun {
     pub(crate) fn apply_etcd(
         &mut self,
         state: &mut dyn State,
-        write: &etcd::Write,
+        write: (&etcd::Write, etcd::Rules),
         stamp: EntryTime,
     ) -> Result<Option<Result<etcd::Answer, etcd::Refusal>>, Fatal> {
         let mut meta = self.meta.map_or_else(|| Meta::read(state, self.shard), Ok)?;
         meta.advance(stamp);
-        let answer = etcd::apply(state, self.shard, &mut meta, write, &mut self.etcd_work)?;
+        let answer = etcd::apply(state, self.shard, &mut meta, write, &mut self.etcd_meter)?;
         self.meta = Some(meta);
         Ok(answer)
+    }
+
+    /// Returns the cost of the last write to a keyspace, in about microseconds. It is not for programs.
+    #[doc(hidden)]
+    pub fn etcd_cost(&self) -> Option<u64> {
+        self.etcd_meter.last_cost
     }
 
     /// Returns the shard's version counter, if the last proposal was a command or a step.

@@ -156,6 +156,12 @@ pub enum Answer {
     Lease(Revision, Option<Lease>),
     Leases(Revision, Vec<LeaseId>),
     Status(Status),
+    /// The revision of an export, and its leases with their TTLs.
+    #[doc(hidden)]
+    Origin(Revision, Vec<(LeaseId, i64)>),
+    /// Keys without their values, and the key at which the read goes on.
+    #[doc(hidden)]
+    Records(Vec<Entry>, Option<Bytes>),
 }
 
 /// The reason why a request has changed nothing.
@@ -203,7 +209,9 @@ pub enum Limit {
     LeaseTtl,
     #[error("the lease has too many keys; use a further lease")]
     LeaseKeys,
-    #[error("a keyspace has at most {MAX_ETCD_LEASES} leases")]
+    #[error(
+        "a keyspace has at most {MAX_ETCD_LEASES} leases, and {FIRST_MAX_ETCD_LEASES} before cluster version 13"
+    )]
     Leases,
     #[error("a shard has at most {MAX_SHARD_KEYSPACES} keyspaces; remove one, or split the shard")]
     Keyspaces,
@@ -222,7 +230,9 @@ pub(super) const MAX_ETCD_TXN_DEPTH: usize = 16;
 /// The longest TTL, in seconds.
 pub(super) const MAX_ETCD_LEASE_SECONDS: i64 = 9_000_000_000;
 /// The most leases of a keyspace. A new leader rewrites their timers before it serves any neighbour.
-pub(super) const MAX_ETCD_LEASES: u32 = 10_000;
+pub(super) const MAX_ETCD_LEASES: u32 = 100_000;
+/// The same under the first rules.
+pub(super) const FIRST_MAX_ETCD_LEASES: u32 = 10_000;
 /// The number of keyspaces at which a shard makes no further one. It remembers as many removed ones.
 pub(super) const MAX_SHARD_KEYSPACES: usize = 1_000;
 

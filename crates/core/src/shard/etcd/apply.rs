@@ -4,7 +4,7 @@ use quoring_api::command::{MAX_READ_BYTES, Version};
 
 use super::{
     answer::{Answer, Limit, MAX_SHARD_KEYSPACES, Phase, Refusal, Revision, Stop, require},
-    draft::{Draft, MAX_ETCD_WRITE_WORK},
+    draft::{Draft, MAX_ETCD_WRITE_WORK, Rules},
     layout::{self, Head, Kind, Row},
     request::{Change, Question, Read, Write},
     survey,
@@ -28,7 +28,22 @@ const FULL_ENTRY_WORK: u64 = 50_000;
 /// The most work of a light write.
 const LIGHT_WRITE_WORK: u64 = 256;
 
+/// How often a write may pass all tombstones of its keyspace.
+const TOMBSTONE_PASSES: u64 = 4;
+/// The cost of storing or removing a cell.
+const CELL_COST: u64 = 8;
+
 type Reply = Result<Answer, Refusal>;
+
+/// What a log entry has done for keyspaces.
+#[derive(Default)]
+pub(in crate::shard) struct Meter {
+    /// The work of all its writes, also of the refused ones.
+    work: u64,
+    /// The work of the last write with its changes, in about microseconds; `None` if it has to be proposed
+    /// again. No state depends on it.
+    pub(in crate::shard) last_cost: Option<u64>,
+}
 
 /// Begins a request; `None` if the shard does not serve its keyspace.
 fn begin<'a>(
@@ -47,27 +62,33 @@ fn begin<'a>(
     Ok(Some(Draft::new(view, row, meta, head, room_bytes.min(MAX_READ_BYTES))))
 }
 
-/// Applies a write; `None` if the shard does not serve its keyspace. `entry_work` is the work that the log
-/// entry has done so far, also for writes that were refused.
+/// Applies a write; `None` if the shard does not serve its keyspace.
 pub(in crate::shard) fn apply(
     state: &mut dyn State,
     shard: AnyShard,
     meta: &mut Meta,
-    write: &Write,
-    entry_work: &mut u64,
+    (write, rules): (&Write, Rules),
+    meter: &mut Meter,
 ) -> Result<Option<Reply>, Fatal> {
     let row = Row::new(shard, &write.keyspace);
     let Some(mut draft) = begin(&*state, &row, meta, write.room_bytes)? else { return Ok(None) };
-    let is_full = *entry_work >= FULL_ENTRY_WORK;
+    let is_full = meter.work >= FULL_ENTRY_WORK;
     let work = if is_full { LIGHT_WRITE_WORK } else { MAX_ETCD_WRITE_WORK };
-    draft.work_left.set(work);
+    let tombstones = draft.head.names.saturating_sub(draft.head.keys);
+    let free = if is_full || rules == Rules::First { 0 } else { TOMBSTONE_PASSES * tombstones };
+    (draft.work_left, draft.free_tombstones, draft.rules) = (work.into(), free.into(), rules);
     let reply = Stop::separate(draft.write(shard, meta, write))?;
-    *entry_work += work - draft.work_left.get();
+    let done = work + free - draft.work_left.get() - draft.free_tombstones.get();
+    (meter.work, meter.last_cost) = (meter.work + done, Some(done));
     let (answer, Writes(writes)) = match reply {
         Ok(answer) => (answer, draft.cells.into_writes()),
-        Err(Refusal::Exceeds(Limit::Work)) if is_full => return Ok(Some(Err(Refusal::EntryFull))),
+        Err(Refusal::Exceeds(Limit::Work)) if is_full => {
+            meter.last_cost = None;
+            return Ok(Some(Err(Refusal::EntryFull)));
+        }
         Err(refusal) => return Ok(Some(Err(refusal))),
     };
+    meter.last_cost = Some(done + CELL_COST * writes.len() as u64);
     meta.version += Version::from(!writes.is_empty());
     let mut cells = Cells { state, meta, group: shard.group };
     for (key, new) in writes {
@@ -108,6 +129,7 @@ impl Draft<'_> {
                 Ok(Answer::Leases(self.revision(), self.lease_records()?.iter().map(|it| it.id).collect()))
             }
             Question::Status => Ok(Answer::Status(self.head.status(keyspace))),
+            Question::Export(_, part) => self.export(part),
         }
     }
 
@@ -145,7 +167,10 @@ impl Draft<'_> {
             Revoke(id) => self.revoke(*id),
             Expire(id) => self.expire(*id),
             Load { id, leases, entries } => self.load(*id, leases, entries),
-            Change::Sweep => self.sweep(),
+            Change::Sweep => self.sweep(Revision::MAX),
+            Change::SweepTo(revision) => self.sweep(*revision),
+            Change::Retain(keep_ms) => self.retain(*keep_ms),
+            Change::Age => self.age(),
             Change::Configure { quota_bytes, min_revision } => self.configure(*quota_bytes, *min_revision),
             Change::Remove if self.head.phase == Phase::Removed => Ok(()),
             Change::Remove => self.empty(Phase::Removed, 0),

@@ -28,6 +28,15 @@ pub(super) fn change_work(key: &[u8]) -> u64 {
     4 + key.len() as u64 / WORK_UNIT_BYTES
 }
 
+/// The limits by which a write is judged. Its log entry names them, so that a replay has the same outcome.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rules {
+    /// Those of cluster version 12.
+    First,
+    /// A keyspace has more leases, and its tombstones refuse no write.
+    Wide,
+}
+
 /// The result of a visit, which says whether the scan goes on.
 pub(super) type Flow = Result<ControlFlow<()>, Stop>;
 
@@ -43,6 +52,9 @@ pub(super) struct Draft<'a> {
     pub(super) version: Version,
     pub(super) room_bytes: Cell<usize>,
     pub(super) work_left: Cell<u64>,
+    /// The tombstones that the request may still pass before they count as work.
+    pub(super) free_tombstones: Cell<u64>,
+    pub(super) rules: Rules,
 }
 
 impl<'a> Draft<'a> {
@@ -56,6 +68,8 @@ impl<'a> Draft<'a> {
             version: meta.version + 1,
             room_bytes: room_bytes.into(),
             work_left: MAX_ETCD_WRITE_WORK.into(),
+            free_tombstones: 0.into(),
+            rules: Rules::Wide,
         }
     }
 

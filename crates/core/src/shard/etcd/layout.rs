@@ -8,6 +8,7 @@
 //! N KEY         the newest record, or a tombstone
 //! P KEY !PLACE  a replaced record; the bits of the place are inverted, so the newest comes first
 //! R ID          the lease's timer, which has a TTL
+//! S             the retention of automatic compaction, and when the keyspace had which revision
 //! V PLACE       a value that is not empty
 //! ```
 //!
@@ -26,7 +27,7 @@ use crate::shard::{AnyShard, cell, keys, view::Fatal};
 
 const FORMAT: u8 = 1;
 /// The quota of a keyspace unless an operator sets one.
-const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
+pub(super) const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 /// What the cells of a put take besides its key and its value, in bytes.
 const PUT_OVERHEAD_BYTES: u64 = 128;
 
@@ -41,6 +42,7 @@ pub(super) enum Kind {
     Newest = b'N',
     Replaced = b'P',
     Timer = b'R',
+    Retention = b'S',
     Value = b'V',
 }
 

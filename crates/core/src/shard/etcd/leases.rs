@@ -13,10 +13,10 @@ use quoring_api::command::Timestamp;
 
 use super::{
     answer::{
-        Answer, ENTRY_BYTES, Lease, LeaseId, Limit, MAX_ETCD_LEASE_SECONDS, MAX_ETCD_LEASES, Record, Refusal,
-        Stop, require,
+        Answer, ENTRY_BYTES, FIRST_MAX_ETCD_LEASES, Lease, LeaseId, Limit, MAX_ETCD_LEASE_SECONDS,
+        MAX_ETCD_LEASES, Record, Refusal, Stop, require,
     },
-    draft::Draft,
+    draft::{Draft, Rules},
     layout::{self, Kind, LeaseRecord},
 };
 use crate::shard::{
@@ -79,7 +79,8 @@ impl Draft<'_> {
         require(ttl <= MAX_ETCD_LEASE_SECONDS, Refusal::Exceeds(Limit::LeaseTtl))?;
         require(id != 0, Refusal::LeaseNotFound)?;
         require(self.lease_record(id)?.is_none(), Refusal::LeaseExists)?;
-        require(self.head.leases < MAX_ETCD_LEASES, Refusal::Exceeds(Limit::Leases))?;
+        let most = if self.rules == Rules::First { FIRST_MAX_ETCD_LEASES } else { MAX_ETCD_LEASES };
+        require(self.head.leases < most, Refusal::Exceeds(Limit::Leases))?;
         let record = LeaseRecord { id, ttl: ttl.max(MIN_ETCD_LEASE_SECONDS), work: 0 };
         self.put(self.row.cell(Kind::Lease).lease(id), &record);
         self.head.leases += 1;

@@ -85,7 +85,7 @@ impl Draft<'_> {
         let Head { revision, sweep_at, writes, restore, .. } = self.head;
         self.head =
             Head { phase, sweep_at, writes, restore, emptied_to: Some(Bytes::new()), ..Head::new(revision) };
-        self.sweep()
+        self.sweep(Revision::MAX)
     }
 
     pub(super) fn begin_restore(

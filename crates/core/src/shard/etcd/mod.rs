@@ -31,6 +31,7 @@ mod answer;
 mod apply;
 mod copy;
 mod draft;
+mod export;
 mod form;
 mod history;
 mod layout;
@@ -39,11 +40,14 @@ mod lifecycle;
 mod nesting;
 mod read;
 mod request;
+mod retention;
 mod survey;
 mod sweep;
 #[cfg(test)]
 mod tests;
 mod txn;
+#[doc(hidden)]
+pub mod upkeep;
 
 pub use self::{
     answer::{
@@ -53,10 +57,13 @@ pub use self::{
     copy::CopiedCell,
     layout::{is_name, keyspace_of, row, scope},
     request::{
-        Change, Compare, Counted, History, Op, Operand, Put, Question, Range, Read, Relation, SortBy, Span,
-        Txn, Write,
+        Change, Compare, Counted, Export, History, Op, Operand, Put, Question, Range, Read, Relation, SortBy,
+        Span, Txn, Write,
     },
     survey::{Chores, chores, news_of, statuses},
 };
-pub(crate) use self::{apply::answer, survey::in_arc};
-pub(super) use self::{apply::apply, lifecycle::jump_to};
+pub(crate) use self::{apply::answer, draft::Rules, survey::in_arc};
+pub(super) use self::{
+    apply::{Meter, apply},
+    lifecycle::jump_to,
+};

@@ -30,8 +30,11 @@ impl Draft<'_> {
         visit: &mut dyn FnMut(&[u8], Record) -> Flow,
     ) -> Result<(), Stop> {
         let mut see = |column: &[u8], encoded: &[u8]| -> Flow {
-            self.spend_work(1)?;
             let mut record: Record = layout::decode_cell(encoded)?;
+            match self.free_tombstones.get().checked_sub(1).filter(|_| !record.is_live()) {
+                Some(left) => self.free_tombstones.set(left),
+                None => self.spend_work(1)?,
+            }
             if record.place.0 > at {
                 record = self.replaced_at(&layout::read_key(&column[1..])?, at)?;
             }
@@ -49,7 +52,7 @@ impl Draft<'_> {
     }
 
     /// Returns the record that a key had at a revision before its newest change, or else a tombstone.
-    fn replaced_at(&self, key: &[u8], at: Revision) -> Result<Record, Stop> {
+    pub(super) fn replaced_at(&self, key: &[u8], at: Revision) -> Result<Record, Stop> {
         self.spend_work(SEEK_WORK)?;
         let (mut found, end) = (Record::default(), self.row.cell(Kind::Replaced).key(key).end());
         self.scan(self.row.replaced(key, (at, u32::MAX)), end, &mut |_, encoded| {

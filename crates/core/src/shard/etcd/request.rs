@@ -1,6 +1,7 @@
 //! The requests to a keyspace, as a shard's log and its queries have them. Variants are only appended.
 
 use bytes::Bytes;
+use quoring_api::{format::ClusterVersion, ids::PinId};
 use serde::{Deserialize, Serialize};
 
 use super::answer::{Entry, LeaseId, Place, Revision};
@@ -193,6 +194,36 @@ pub enum Change {
     Load { id: u64, leases: Vec<(LeaseId, i64)>, entries: Vec<Entry> },
     /// `Status`. Lets the clients in again.
     FinishRestore { id: u64 },
+    /// `Status`. Works as `Sweep`, but keeps the history from this revision on.
+    #[doc(hidden)]
+    SweepTo(Revision),
+    /// `Status`. Sets the milliseconds of history that automatic compaction keeps, or turns it off.
+    #[doc(hidden)]
+    Retain(Option<u64>),
+    /// `Status`. Takes a step of automatic compaction.
+    #[doc(hidden)]
+    Age,
+}
+
+impl Change {
+    pub(crate) fn since(&self) -> ClusterVersion {
+        match self {
+            Self::SweepTo(_) | Self::Retain(_) | Self::Age => ClusterVersion::TENANTS,
+            _ => ClusterVersion::ETCD,
+        }
+    }
+}
+
+/// A read for a copy of the whole keyspace. It is not for programs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub enum Export {
+    /// `Origin`.
+    Origin,
+    /// `Records`. The keys of a revision from `from` on, whose places are in `(after, until]`.
+    Records { revision: Revision, from: Bytes, after: Place, until: Place },
+    /// `Values`.
+    Values(Vec<Place>),
 }
 
 /// A read of whole revisions of the history.
@@ -228,9 +259,16 @@ pub enum Question {
     Leases,
     /// It is answered in every phase.
     Status,
+    /// A leader answers all parts with one id from one view, so no compaction ends the export.
+    #[doc(hidden)]
+    Export(PinId, Export),
 }
 
 impl Question {
+    pub(crate) fn since(&self) -> ClusterVersion {
+        if matches!(self, Self::Export(..)) { ClusterVersion::TENANTS } else { ClusterVersion::ETCD }
+    }
+
     /// Returns whether it is known to read many keys.
     pub fn is_long(&self) -> bool {
         const MANY_KEYS: usize = 256;
@@ -239,7 +277,7 @@ impl Question {
                 |op| matches!(op, Op::Range(page) if page.counted.is_some() && page.limit > MANY_KEYS as i64),
             ),
             Self::Values(places) => places.len() > MANY_KEYS,
-            _ => false,
+            question => matches!(question, Self::Export(..)),
         }
     }
 }

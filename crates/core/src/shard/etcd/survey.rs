@@ -106,6 +106,9 @@ pub struct Chores {
     pub ended: Vec<(String, Vec<LeaseId>)>,
     /// The same for large leases, the smallest first. Further ones may follow once these have ended.
     pub ended_large: Vec<(String, Vec<LeaseId>)>,
+    /// The keyspaces in which a step of automatic compaction is due.
+    #[doc(hidden)]
+    pub aged: Vec<String>,
     /// When more will be due, unless a keyspace changes.
     pub due_at: Timestamp,
 }
@@ -117,6 +120,7 @@ pub fn chores(view: &dyn View, shard: AnyShard, now: Timestamp) -> Result<Chores
         sweeps: Vec::new(),
         ended: Vec::new(),
         ended_large: Vec::new(),
+        aged: Vec::new(),
         due_at: Timestamp(u64::MAX),
     };
     for (name, _, head) in heads(view, shard, &meta)? {
@@ -131,6 +135,11 @@ pub fn chores(view: &dyn View, shard: AnyShard, now: Timestamp) -> Result<Chores
         }
         let (row, mut ended, mut large) = (Row::new(shard, &name), Vec::new(), Vec::new());
         let draft = Draft::new(view, &row, &meta, head, 0);
+        match draft.retention()?.map(|retention| retention.due_at(&draft.head, now)) {
+            Some(at) if now < at => chores.due_at = chores.due_at.min(at),
+            Some(_) => chores.aged.push(name.clone()),
+            None => {}
+        }
         for lease in Stop::separate(draft.lease_records())?.unwrap_or_default() {
             match draft.lease_end(lease.id)? {
                 Some(end) if now < end => chores.due_at = chores.due_at.min(end),
@@ -169,6 +178,7 @@ pub fn news_of(key: &[u8], value: &[u8]) -> (u64, Option<Timestamp>) {
         Some((_, letter)) if letter == Kind::Timer as u8 => {
             (0, cell::read(value).ok().and_then(|(header, _)| header.expires_at))
         }
+        Some((_, letter)) if letter == Kind::Retention as u8 => (0, Some(Timestamp(0))),
         _ => (0, None),
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quoring_api::command::Timestamp;
 
 use super::{
-    answer::{Place, Refusal, Revision, Stop, require},
+    answer::{Phase, Place, Refusal, Revision, Stop, require},
     draft::Draft,
     layout::{self, CellKey, Kind, Logged},
 };
@@ -18,8 +18,7 @@ const SWEEP_STEP_CHANGES: usize = 1_024;
 const SWEEP_STEP_WORK: u64 = 8 * SWEEP_STEP_CHANGES as u64;
 /// The bytes after which an entry that empties a keyspace ends.
 const SWEEP_STEP_BYTES: usize = 4 << 20;
-/// The time from a compaction to its sweep, in milliseconds. Watches and responses that are only a moment
-/// behind still find their history.
+/// The time from a compaction until its sweep is due, in milliseconds. The leader waits longer for watches.
 const SWEEP_DELAY_MS: u64 = 1_000;
 
 impl Draft<'_> {
@@ -31,17 +30,21 @@ impl Draft<'_> {
         Ok(())
     }
 
-    pub(super) fn sweep(&mut self) -> Result<(), Stop> {
+    /// Takes one step. The history from `until` on stays, even if it is compacted.
+    pub(super) fn sweep(&mut self, until: Revision) -> Result<(), Stop> {
         self.spend_work(SWEEP_STEP_WORK)?;
         match self.head.emptied_to.take() {
             Some(column) => self.remove_cells(&column),
-            None if self.head.sweep_at.is_some() => self.remove_history(),
+            None if self.head.sweep_at.is_some() => self.remove_history(until.min(self.head.compacted)),
             None => Ok(()),
         }
     }
 
-    fn remove_history(&mut self) -> Result<(), Stop> {
-        let compacted = self.head.compacted;
+    fn remove_history(&mut self, compacted: Revision) -> Result<(), Stop> {
+        // Another sweep may have gone further, and no change must be credited twice.
+        if compacted < self.head.credited_to || (compacted, 0) < self.head.swept_to {
+            return Ok(());
+        }
         let changes = self.changes_between(self.head.swept_to, compacted, SWEEP_STEP_CHANGES)?;
         changes.iter().try_for_each(|change| self.remove_change(change))?;
         if changes.len() < SWEEP_STEP_CHANGES {
@@ -49,7 +52,8 @@ impl Draft<'_> {
             // replaced. A full keyspace could otherwise delete all its keys, compact, and still be full.
             let kept = self.changes_between((compacted, 0), compacted + 1, usize::MAX)?;
             kept.iter().for_each(|change| self.credit(change));
-            (self.head.credited_to, self.head.sweep_at) = (compacted, None);
+            self.head.credited_to = compacted;
+            self.head.sweep_at = (compacted < self.head.compacted).then_some(self.now);
         }
         Ok(())
     }
@@ -91,7 +95,7 @@ impl Draft<'_> {
         Ok(())
     }
 
-    /// Removes the cells from a column on, except for the head.
+    /// Removes the cells from a column on, except for the head. A restore keeps the retention too.
     fn remove_cells(&mut self, first: &[u8]) -> Result<(), Stop> {
         let row = self.row;
         let cell = |column: &[u8]| CellKey([&row.start[..], column].concat());
@@ -101,7 +105,9 @@ impl Draft<'_> {
                 next = Some(Bytes::copy_from_slice(column));
                 return Ok(Break(()));
             }
-            found.extend((column != [Kind::Head as u8]).then(|| cell(column)));
+            let stays = column == [Kind::Head as u8]
+                || (column == [Kind::Retention as u8] && self.head.phase == Phase::Restoring);
+            found.extend((!stays).then(|| cell(column)));
             bytes += encoded.len();
             Ok(Continue(()))
         })?;
