@@ -75,6 +75,7 @@ kinds! {
     KEYSPACE_UNCONFIRMED = "keyspace-unconfirmed" Warning 0;
     CLIENT_CERTIFICATE_EXPIRING = "client-certificate-expiring" Warning 0;
     KEYSPACE_NEARLY_FULL = "keyspace-nearly-full" Warning 0;
+    KEYSPACE_NEEDS_COMPACTION = "keyspace-needs-compaction" Warning 0;
     KEYSPACE_RESTORE_UNFINISHED = "keyspace-restore-unfinished" Warning 10;
     DISK_LOW = "disk-low" Warning 10;
     SLOW_SYNCS = "slow-syncs" Warning 10;

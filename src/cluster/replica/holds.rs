@@ -21,7 +21,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{journal::Journal, locks::Locks, prelude::Prelude, signals::Signals};
+use super::{journal::Journal, locks::Locks, prelude::Prelude, signals::Signals, turns::Turns};
 use crate::runtime::{
     metrics::HELD_ANSWER_SECONDS,
     trace::{self, Phase},
@@ -44,6 +44,7 @@ pub struct Holds {
     /// The open transactions, which keep back answers, too.
     pub(super) locks: Locks,
     pub(super) journal: Journal,
+    pub(super) turns: Turns,
     /// What ends the wait of a query for changes.
     pub(super) signals: Signals,
     /// The commands that go before those of any request.

@@ -1,4 +1,4 @@
-//! Keeps one view of a shard for all pages of a long list of Consul's keys.
+//! Keeps one view of a shard for all pages of a long list of Consul's keys, or for a keyspace's export.
 //!
 //! The first page makes the view behind its read barrier, so the list is linearizable. Only that leader has
 //! the view. A later page that does not find it fails, and never shows another state.
@@ -6,7 +6,10 @@
 use quoring_api::error::Error;
 use quoring_core::{
     additions::{AddedQuery, AnyQuery},
-    shard::consul::{Part, Question, Read},
+    shard::{
+        consul::{Part, Question, Read},
+        etcd,
+    },
 };
 
 use super::{
@@ -24,13 +27,21 @@ pub(super) fn view_of(
     group: &ShardReplica,
     query: &AnyQuery,
 ) -> Result<Option<ShardView>, Error> {
-    let AnyQuery::Added(AddedQuery::Consul(Read { question: Question::List(_, part), .. })) = query else {
-        return Ok(None);
+    let (id, may_begin) = match query {
+        AnyQuery::Added(AddedQuery::Consul(Read { question: Question::List(_, part), .. })) => match part {
+            Part::Index(id, from) => (id, from.is_empty()),
+            Part::Items(id, _) => (id, false),
+            _ => return Ok(None),
+        },
+        // Its parts name their revision, so any later view will do.
+        AnyQuery::Added(AddedQuery::Etcd(etcd::Read { question: etcd::Question::Export(id, _), .. })) => {
+            (id, true)
+        }
+        _ => return Ok(None),
     };
-    let (Part::Index(id, from) | Part::Items(id, from)) = part else { return Ok(None) };
     let views = &LocalShards::of(host).list_views;
     // A late repeat of the first query must not replace the view.
-    if matches!(part, Part::Index(..)) && from.is_empty() && views.get(group.id(), *id).is_none() {
+    if may_begin && views.get(group.id(), *id).is_none() {
         views.add(group.id(), *id, group.reader().view().map_err(unavailable)?, MAX_LIST_VIEWS);
     }
     let lost = || Error::Refused("the list has lost its view, as after a change of leader; ask again".into());

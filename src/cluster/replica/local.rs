@@ -13,11 +13,10 @@ use quoring_api::{
     error::Error,
     format::ClusterVersion,
     ids::{Epoch, GroupId, KeyRange},
-    names::Detail,
 };
 use quoring_core::{
     additions::{
-        self, AddedProposal, AddedQuery, AddedResult, AnyProposal, AnyQuery, AnyReading, AnyResult,
+        AddedProposal, AddedQuery, AddedResult, AnyProposal, AnyQuery, AnyReading, AnyResult,
         Extended::{Added, Released},
     },
     auth::TokenId,
@@ -26,21 +25,18 @@ use quoring_core::{
         self,
         etcd::{self, Question},
         reads,
-        view::View,
     },
 };
-use tokio::{
-    sync::OwnedSemaphorePermit,
-    time::{Instant, sleep, timeout_at},
-};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
     bulk::BULK_FROM_BYTES,
     codec::encode,
-    disk_waits, list_views,
-    metered::{MeteredView, Metering},
+    costs,
+    evaluation::{run_in_turn, run_query},
     pages,
     shard::{LocalShards, ShardReplica, unavailable},
+    turns::{Lane, REQUEST_COST},
     view::ShardView,
     waiting,
 };
@@ -94,7 +90,12 @@ pub async fn write(
     waiting::check_serves(&group, epoch)?;
     group.sampler().note_write(group.any_shard().partitioner, &command);
     let foreign_since = foreign_api_since(&command);
-    let mut admitted = None;
+    let (turns, mut turn, mut admitted) = (&group.holds().turns, None, None);
+    match foreign_since.filter(|since| *since >= ClusterVersion::ETCD).and_then(|_| costs::of_write(&command))
+    {
+        Some((keyspace, cost)) => turn = Some(turns.take(&keyspace, cost, deadline).await?),
+        None => turns.note_other_write(),
+    }
     // A step of a transaction does not wait, because its rows in other shards are locked meanwhile.
     if command.len() >= BULK_FROM_BYTES && !is_step(&command) {
         trace::enter(Phase::Queue);
@@ -110,7 +111,10 @@ pub async fn write(
     let mut reply = None;
     if let Some(since) = foreign_since {
         check_has_learnt(&group, since)?;
-        reply = Some(propose(&group, command.clone(), deadline).await?);
+        let reply = reply.insert(propose(&group, command.clone(), deadline).await?);
+        if let Some((turn, work)) = turn.take().zip(costs::take_work(reply)) {
+            turn.finish(work);
+        }
     } else if is_added(&command)
         && !is_step(&command)
         && let Ok(AnyProposal::<&str, &[u8]>::Added(AddedProposal::Subscribe { scope, owner, .. })) =
@@ -270,7 +274,15 @@ pub(crate) async fn answer(
         // The gateway's vote is from before the wait.
         confirmation = None;
     }
-    let mut page = None;
+    let (mut page, mut tenant) = (None, None);
+    if let Added(AddedQuery::Etcd(read)) = query
+        && !is_wait
+    {
+        tenant = Some((
+            read,
+            group.holds().turns.take(&read.keyspace, (Lane::Read, REQUEST_COST), deadline).await?,
+        ));
+    }
     let as_of = match consistency {
         Consistency::Linearizable => {
             trace::enter(Phase::Confirm);
@@ -307,7 +319,7 @@ pub(crate) async fn answer(
     let is_own = matches!(
         query,
         Released(Query::HasTable { .. } | Query::Usage { .. } | Query::Changes(_))
-            | Added(AddedQuery::Keyspaces)
+            | Added(AddedQuery::Keyspaces | AddedQuery::Retentions)
     );
     if !is_own && !is_wait {
         group.counters.count_read();
@@ -333,9 +345,13 @@ pub(crate) async fn answer(
         }
         reading.ok_or(Error::WrongShard { epoch })
     };
-    let AnyReading { mut result, version, is_settled, .. } = match page {
-        Some(query) => Box::pin(pages::read((&group, epoch), query, deadline, read)).await?,
-        None => read().await?,
+    let AnyReading { mut result, version, is_settled, .. } = match (page, tenant) {
+        (Some(query), _) => Box::pin(pages::read((&group, epoch), query, deadline, read)).await?,
+        (_, Some(tenant)) => {
+            let reading = run_in_turn(host, &group, (query, key_range), tenant, consistency, deadline);
+            Box::pin(reading).await?.ok_or(Error::WrongShard { epoch })?
+        }
+        (None, None) => read().await?,
     };
     match (query, &mut result) {
         (Released(Query::Changes(changes)), Released(QueryResult::Changes(ChangeReply::Page(_)))) => {
@@ -416,97 +432,6 @@ async fn wait_for_changes(
             return Ok(None);
         }
     }
-}
-
-/// Evaluates a query, on a blocking thread if it takes long; `None` if the shard lacks part of the range.
-async fn run_query(
-    host: &Host,
-    group: &ShardReplica,
-    key_range: KeyRange,
-    query: &AnyQuery,
-    now: Timestamp,
-    deadline: Instant,
-) -> Result<Option<AnyReading>, Error> {
-    trace::enter(Phase::Read);
-    if let Some(view) = list_views::view_of(host, group, query)? {
-        let (group, query) = (group.clone(), query.clone());
-        let read = move || run_on_view(&view, &group, key_range, &query, now);
-        return run_blocking(host.scan_permit(deadline), read).await;
-    }
-    // Most queries are a few lookups in memory: handing them to another thread would cost more than that.
-    let is_long = match query {
-        Released(Query::Names(scan)) => scan.detail == Detail::Count || scan.part.is_some(),
-        Added(AddedQuery::Etcd(read)) => read.question.is_long(),
-        query => matches!(query, Released(Query::Tables { .. } | Query::Scan(_) | Query::Usage { .. })),
-    };
-    let mut needs_disk = false;
-    if !is_long {
-        let inline = disk_waits::watch(|uses_files| {
-            needs_disk = !uses_files;
-            run_inline(group, key_range, query, now, uses_files)
-        });
-        if let Some(evaluation) = inline? {
-            return Ok(evaluation);
-        }
-    }
-    // Many threads may wait for the disk, but few may scan. A long read begins again as a scan.
-    if needs_disk {
-        let (group, query) = (group.clone(), query.clone());
-        let read = move || run_inline(&group, key_range, &query, now, true);
-        if let Some(evaluation) = run_blocking(host.disk_read_permit(deadline), read).await? {
-            return Ok(evaluation);
-        }
-    }
-    let (group, query, memory) = (group.clone(), query.clone(), LocalShards::of(host).row_memory.nothing());
-    run_blocking(host.scan_permit(deadline), move || {
-        let Some(metering) = Metering::of(&query) else {
-            return run_on_view(&group.view()?, &group, key_range, &query, now);
-        };
-        let view = MeteredView::new(group.view()?, metering, memory);
-        let reading = run_on_view(&view, &group, key_range, &query, now)?;
-        view.finish(reading)
-    })
-    .await
-}
-
-/// Waits for a permit, and holds it while `read` runs on a blocking thread.
-async fn run_blocking<T: Send + 'static>(
-    permit: impl Future<Output = Result<OwnedSemaphorePermit, Error>>,
-    read: impl FnOnce() -> Result<T, Error> + Send + 'static,
-) -> Result<T, Error> {
-    trace::enter(Phase::Queue);
-    let permit = permit.await?;
-    trace::enter(Phase::Read);
-    let result = spawn_blocking(move || {
-        let _permit = permit;
-        read()
-    });
-    result.await.map_err(unavailable)?
-}
-
-/// Evaluates a query on the calling thread; `None` if that would take long.
-fn run_inline(
-    group: &ShardReplica,
-    key_range: KeyRange,
-    query: &AnyQuery,
-    now: Timestamp,
-    uses_files: bool,
-) -> Result<Option<Option<AnyReading>>, Error> {
-    let view =
-        if uses_files { ShardView::bounded(group.reader()) } else { ShardView::cached(group.reader()) };
-    let view = view.map_err(unavailable)?;
-    let evaluation = run_on_view(&view, group, key_range, query, now);
-    if view.exceeded_budget() { Ok(None) } else { evaluation.map(Some) }
-}
-
-fn run_on_view(
-    view: &impl View,
-    group: &ShardReplica,
-    key_range: KeyRange,
-    query: &AnyQuery,
-    now: Timestamp,
-) -> Result<Option<AnyReading>, Error> {
-    additions::read(view, group.any_shard(), key_range, query, now).map_err(unavailable)
 }
 
 #[cfg(not(test))]

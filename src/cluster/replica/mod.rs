@@ -7,7 +7,9 @@
 mod bulk;
 mod codec;
 pub(crate) mod coordinator;
+mod costs;
 mod disk_waits;
+mod evaluation;
 pub(crate) mod gate;
 pub mod holds;
 mod journal;
@@ -26,6 +28,7 @@ pub(crate) mod shard_machine;
 pub mod signals;
 #[cfg(test)]
 mod tests;
+mod turns;
 mod view;
 pub(crate) mod waiting;
 mod watched_tables;

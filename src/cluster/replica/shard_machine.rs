@@ -10,7 +10,7 @@ use quoring_api::{
 };
 use quoring_core::{
     additions::{
-        self, AddedProposal, AnyProposal,
+        self, AddedProposal, AddedReply, AnyProposal,
         Extended::{Added, Released},
     },
     shard::{self, AnyShard, Effect, machine::CommandRun, ranges::range_intents, view::Visit},
@@ -20,6 +20,7 @@ use tokio::sync::Notify;
 
 use super::{
     codec::{decode, encode, fatal, undecodable},
+    costs,
     holds::Holds,
     journal::Changed,
     pins::{MAX_PINS, Pin, Pins},
@@ -131,6 +132,9 @@ impl Machine for ShardMachine {
             if want_replies {
                 // The counter follows the reply. A node that does not know of it ignores it.
                 replies.push(match (&reply, run.version()) {
+                    (Added(AddedReply::Etcd(_)), version) => {
+                        encode(&(&reply, version.unwrap_or(0), costs::trailer(run.etcd_cost())))
+                    }
                     (Released(Reply::Done(_) | Reply::Step(_)) | Added(_), Some(version)) => {
                         encode(&(&reply, version))
                     }

@@ -472,9 +472,11 @@ pub(crate) fn is_added(proposal: &[u8]) -> bool {
 pub(crate) fn foreign_api_since(proposal: &[u8]) -> Option<ClusterVersion> {
     const CONSUL_VARIANT: u8 = 3;
     const ETCD_VARIANT: u8 = 7;
+    const WIDE_ETCD_VARIANT: u8 = 11;
     match proposal {
         [ADDED_VARIANT, CONSUL_VARIANT, ..] => Some(ClusterVersion::CONSUL),
         [ADDED_VARIANT, ETCD_VARIANT, ..] => Some(ClusterVersion::ETCD),
+        [ADDED_VARIANT, WIDE_ETCD_VARIANT, ..] => Some(ClusterVersion::TENANTS),
         _ => None,
     }
 }

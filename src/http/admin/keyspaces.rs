@@ -1,7 +1,7 @@
 //! `/cluster/keyspaces`: lists, configures and removes the keyspaces of etcd's API. Only their shards know
 //! them, so only a change to the certificates of a keyspace needs the coordinators.
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use quoring_api::{
@@ -10,7 +10,9 @@ use quoring_api::{
         plans::{Preview, Verdict},
         tokens::DataRight,
     },
+    error::Error,
     format::ClusterVersion,
+    units::{format_duration_ms, parse_duration_ms},
 };
 use quoring_core::{
     config::keyspaces::KeyspaceChoice,
@@ -24,7 +26,7 @@ use crate::{
     cluster::{
         diagnosis::words,
         router::{
-            Consistency,
+            Consistency, Target,
             etcd::{Failure, Keyspace},
         },
         rpc::shard::UNEXPECTED_REPLY,
@@ -49,6 +51,9 @@ const MAX_PARALLEL_KEYSPACE_READS: usize = 64;
 /// The time for one shard to answer a list. A shard that is down must leave time for the others.
 const KEYSPACE_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The range of a retention, milliseconds.
+const RETENTION_MS: RangeInclusive<u64> = 1_000..=3_650 * 86_400_000;
+
 /// `GET /cluster/keyspaces`.
 pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
     response::json(&all(&call).await?)
@@ -61,13 +66,22 @@ async fn all(call: &Call) -> Result<Keyspaces, Problem> {
         call.backend().require_map()?.arcs().map(|(arc, shard)| (shard.group, arc)).collect();
     let asked = stream::iter(shards).map(|shard| async move {
         let deadline = deadline.min(Instant::now() + KEYSPACE_LIST_TIMEOUT);
-        (shard.0, Box::pin(router.keyspaces_of(shard, Consistency::Linearizable, deadline)).await)
+        let read = async {
+            let statuses = router.keyspaces_of(shard, Consistency::Linearizable, deadline).await?;
+            let retentions = match statuses.is_empty() {
+                true => Vec::new(),
+                false => router.retentions_of(Target::Shard(shard.0, shard.1), deadline).await?,
+            };
+            Ok::<_, Error>((statuses, retentions))
+        };
+        (shard.0, Box::pin(read).await)
     });
     let (mut answers, mut list) = (asked.buffer_unordered(MAX_PARALLEL_KEYSPACE_READS), Keyspaces::default());
     while let Some((shard, answer)) = answers.next().await {
         list.unavailable_shards.extend(answer.is_err().then_some(shard));
-        for status in answer.into_iter().flatten().filter(exists) {
-            list.keyspaces.push(show(call, status)?);
+        let (statuses, retentions) = answer.unwrap_or_default();
+        for status in statuses.into_iter().filter(exists) {
+            list.keyspaces.push(show(call, status, &retentions)?);
         }
     }
     list.keyspaces.sort_unstable_by(|one, other| one.name.cmp(&other.name));
@@ -79,7 +93,7 @@ async fn all(call: &Call) -> Result<Keyspaces, Problem> {
 pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
     let [name] = call.take_names()?;
     let status = find(&call, &name).await?;
-    response::json(&show(&call, status)?)
+    response::json(&show(&call, status, &retentions_beside(&call, &name).await?)?)
 }
 
 /// `PUT /cluster/keyspaces/{name}`.
@@ -90,7 +104,7 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
         false => {
             json::parse::<Object<_>>(
                 &call.body,
-                "an object with a 'quota', a 'min_revision' or 'certificates'",
+                "an object with a 'quota', an 'auto_compaction', a 'min_revision' or 'certificates'",
             )?
             .0
         }
@@ -100,6 +114,10 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
     if quota_bytes == Some(0) {
         return Err(Problem::invalid("a quota of 0 would refuse all puts; give a size, such as 2GiB"));
     }
+    let retention = settings.auto_compaction.as_deref().map(retention_ms).transpose()?;
+    if retention.is_some() {
+        call.require_version(ClusterVersion::TENANTS)?;
+    }
     let min_revision = settings.min_revision.unwrap_or(0).try_into().unwrap_or(Revision::MAX);
     let status = open(&call, &name)?.status(call.deadline).await.map_err(problem)?;
     let certificates = settings.certificates.unwrap_or_default();
@@ -108,7 +126,9 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
         authorize(&call.caller, Needs::Root, &[])?;
     }
     // A new quota alone says nothing about the certificates, and works without the coordinators.
-    let confirms = !exists(&status) || !certificates.is_empty() || quota_bytes.is_none() && min_revision == 0;
+    let confirms = !exists(&status)
+        || !certificates.is_empty()
+        || quota_bytes.is_none() && retention.is_none() && min_revision == 0;
     let map = call.backend().require_map()?;
     let choose = |choice: &mut KeyspaceChoice| {
         if confirms {
@@ -132,21 +152,48 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
         };
         let mut actions = vec![format!("{verb} the keyspace {name}")];
         actions.extend(certificates.iter().map(|it| format!("send the certificates named {it} to it")));
+        actions.extend(retention.map(|ms| match ms {
+            Some(ms) => format!("compact its history once that is older than {}", format_duration_ms(ms)),
+            None => "turn its automatic compaction off".to_owned(),
+        }));
         let mut preview = preview(&call, &status, quota_bytes, min_revision)?;
         if preview.verdict != Verdict::Refused {
             warnings.into_iter().for_each(|risk| preview.add_risk(risk));
         }
         return plans::respond(None, actions, preview);
     }
+    let mut retentions = if exists(&status) { retentions_beside(&call, &name).await? } else { Vec::new() };
     // The rules come first, because a repeated request would no longer find the keyspace new.
     if !certificates.is_empty() || next != *map.all_settings() {
         keyspace_choice::commit(call.backend(), call.deadline, choose).await?;
     }
-    let mut shown =
-        show(&call, change(&call, &name, Change::Configure { quota_bytes, min_revision }).await?)?;
+    let status = change(&call, &name, Change::Configure { quota_bytes, min_revision }).await?;
+    if let Some(keep_ms) = retention {
+        let partly = |problem: Problem| Problem::new(Kind::Unknown, problem.detail);
+        change(&call, &name, Change::Retain(keep_ms)).await.map_err(partly)?;
+        retentions = Vec::from_iter(keep_ms.map(|ms| (name.clone(), ms)));
+    }
+    let mut shown = show(&call, status, &retentions)?;
     warnings.iter().for_each(|warning| tracing::warn!(keyspace = name, "{warning}"));
     shown.warnings = warnings;
     response::json(&shown)
+}
+
+/// Reads `auto_compaction`. etcd turns it off by a zero.
+fn retention_ms(text: &str) -> Result<Option<u64>, Problem> {
+    // etcd takes a bare number for hours, and Quoring's other durations do not.
+    match parse_duration_ms(text).ok().filter(|_| text.ends_with(char::is_alphabetic)) {
+        Some(ms) if RETENTION_MS.contains(&ms) => Ok(Some(ms)),
+        ms if ms == Some(0) || matches!(text, "off" | "0") => Ok(None),
+        _ => Err(Problem::invalid(
+            "'auto_compaction' must be 'off', or a time from 1s to 3650d with its unit, such as 30m or 1h",
+        )),
+    }
+}
+
+/// Returns the retentions in the shard of a keyspace.
+async fn retentions_beside(call: &Call, name: &str) -> Result<Vec<(String, u64)>, Error> {
+    call.gateway.inspection()?.router.retentions_of(Target::Row(&etcd::row(name)), call.deadline).await
 }
 
 /// Returns sentences about the certificates that a `PUT` gives other keys than they had.
@@ -319,9 +366,11 @@ pub(super) fn problem(failure: Failure) -> Problem {
     }
 }
 
-fn show(call: &Call, status: Status) -> Result<body::Keyspace, Problem> {
+fn show(call: &Call, status: Status, retentions: &[(String, u64)]) -> Result<body::Keyspace, Problem> {
     let (map, place) = (call.backend().require_map()?, call.backend().locate(&etcd::row(&status.name))?);
     let mut shown = body::Keyspace::default();
+    let retention = retentions.iter().find(|(name, _)| *name == status.name);
+    shown.auto_compaction = retention.map(|(_, ms)| format_duration_ms(*ms));
     shown.name = status.name;
     shown.state = if status.phase == Phase::Restoring { "restoring" } else { "open" }.into();
     (shown.revision, shown.compacted_revision) = (status.revision, status.compacted);

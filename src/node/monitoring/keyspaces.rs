@@ -2,15 +2,21 @@
 
 use indicatif::HumanBytes;
 use quoring_api::{
-    bodies::diagnosis::Finding, format::ClusterVersion, ids::GroupId, units::format_size_bytes,
+    bodies::diagnosis::Finding,
+    format::ClusterVersion,
+    ids::GroupId,
+    units::{format_duration_ms, format_size_bytes},
 };
-use quoring_core::shard::etcd::{self, Phase, Status};
+use quoring_core::shard::etcd::{self, Phase, Status, upkeep};
 
 use super::{faults::own, tenants};
 use crate::{
     cluster::{
         diagnosis::{
-            kinds::{KEYSPACE_FULL, KEYSPACE_NEARLY_FULL, KEYSPACE_RESTORE_UNFINISHED, Kind},
+            kinds::{
+                KEYSPACE_FULL, KEYSPACE_NEARLY_FULL, KEYSPACE_NEEDS_COMPACTION, KEYSPACE_RESTORE_UNFINISHED,
+                Kind,
+            },
             words,
         },
         replica::ShardReplica,
@@ -23,6 +29,8 @@ use crate::{
 /// quota is refused, so a size seldom reaches it.
 const NEARLY_FULL_SHARE: f64 = 0.8;
 const FULL_SHARE: f64 = 0.95;
+/// The number of tombstones that slows the ranges of a keyspace down by tens of milliseconds.
+const MANY_TOMBSTONES: u64 = 100_000;
 
 /// Sets the gauges, and returns the keyspaces. A shard without any costs one seek in its name index. Blocks.
 pub(in crate::node) fn measure(node: &Node) -> Vec<(GroupId, Status)> {
@@ -74,8 +82,36 @@ pub(super) fn findings(node: &Node, led: &[(GroupId, Status)]) -> Vec<Finding> {
     [KEYSPACE_FULL, KEYSPACE_NEARLY_FULL, KEYSPACE_RESTORE_UNFINISHED]
         .into_iter()
         .filter_map(finding)
+        .chain(led.iter().find_map(|(shard, status)| needs_compaction(node, *shard, status)))
         .chain(tenants::findings(node, led))
         .collect()
+}
+
+/// Finds a keyspace that is filling with history.
+fn needs_compaction(node: &Node, shard: GroupId, status: &Status) -> Option<Finding> {
+    let (replica, Status { name, size_bytes, quota_bytes, .. }) =
+        (ShardReplica::get(&node.host, shard)?, status);
+    let ballast = upkeep::ballast(&replica.view().ok()?, replica.any_shard(), name).ok()??;
+    let detail = if ballast.history_bytes > size_bytes / 2 {
+        let (history, quota) = (HumanBytes(ballast.history_bytes), HumanBytes(*quota_bytes));
+        format!("the keyspace {name} is filling with history, which takes about {history} of its {quota}")
+    } else if ballast.tombstones > MANY_TOMBSTONES && ballast.retention_ms.is_none() {
+        format!(
+            "the history of the keyspace {name} has {} deleted keys, which slow it down",
+            ballast.tombstones
+        )
+    } else {
+        return None;
+    };
+    let retention =
+        format_duration_ms(ballast.retention_ms.map_or(3_600_000, |ms| ms.div_ceil(2_000) * 1_000));
+    let remedy = format!(
+        "etcdctl compact frees the space at once; to keep only {retention} of history from now on, run \
+         `quoring keyspace update {name} --auto-compaction {retention}`"
+    );
+    let mut finding = own(node, KEYSPACE_NEEDS_COMPACTION, detail, remedy);
+    finding.shards = vec![shard];
+    Some(finding)
 }
 
 fn fill(status: &Status) -> f64 {
@@ -99,7 +135,7 @@ fn describe(kind: Kind, status: &Status) -> (String, String) {
         return (
             format!("the keyspace {name} refuses its clients until its restore ends, and has {keys} so far"),
             format!(
-                "repeat your quoring restore command, unless it still runs; to give the keyspace up, run \
+                "repeat your quoring restore command or your import, unless it still runs; to give the keyspace up, run \
                  `quoring keyspace remove {name}`"
             ),
         );

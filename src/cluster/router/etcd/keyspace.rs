@@ -7,7 +7,7 @@ use std::sync::{
 
 use quoring_api::{
     error::Error,
-    format,
+    format::{self, ClusterVersion},
     ids::{GroupId, KeyRange},
 };
 use quoring_core::{
@@ -137,13 +137,17 @@ impl Keyspace {
     /// Only a write whose repeat does no harm is sent again after an unknown outcome.
     fn encode(&self, change: Change, room_bytes: usize) -> ShardRequest {
         let kind: fn(_) -> _ = match change {
-            Change::Renew(_) | Change::Expire(_) | Change::Sweep => ShardRequest::Ending,
+            Change::Renew(_) | Change::Expire(_) | Change::Sweep | Change::SweepTo(_) | Change::Age => {
+                ShardRequest::Ending
+            }
             Change::BeginRestore { .. } | Change::Load { .. } | Change::FinishRestore { .. } => {
                 |body| ShardRequest::Write(body, true)
             }
             _ => |body| ShardRequest::Write(body, false),
         };
-        let proposal = AddedProposal::Etcd(Write::new(&self.name, room_bytes, change));
+        let write = Write::new(&self.name, room_bytes, change);
+        let is_wide = self.router.0.links.cluster_version() >= Some(ClusterVersion::TENANTS);
+        let proposal = if is_wide { AddedProposal::WideEtcd(write) } else { AddedProposal::Etcd(write) };
         kind(format::encode_plain(&<AnyProposal>::Added(proposal), &[]).into())
     }
 
@@ -198,6 +202,22 @@ impl Router {
         let query = AnyQuery::Added(AddedQuery::Keyspaces);
         match self.send_query(Target::Shard(group, arc), query, consistency, deadline).await?.0.result {
             AnyResult::Added(AddedResult::Keyspaces(all)) => Ok(all),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Returns the retention of each keyspace in a shard that compacts by itself, in milliseconds.
+    pub(crate) async fn retentions_of(
+        &self,
+        shard: Target<'_>,
+        deadline: Instant,
+    ) -> Result<Vec<(String, u64)>, Error> {
+        if self.0.links.cluster_version() < Some(ClusterVersion::TENANTS) {
+            return Ok(Vec::new());
+        }
+        let query = AnyQuery::Added(AddedQuery::Retentions);
+        match Box::pin(self.send_query(shard, query, Consistency::Linearizable, deadline)).await?.0.result {
+            AnyResult::Added(AddedResult::Retentions(all)) => Ok(all),
             _ => Err(unexpected()),
         }
     }

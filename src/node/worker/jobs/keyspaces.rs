@@ -1,9 +1,12 @@
-//! The background work of the etcd keyspaces whose shards are led here: ending leases, and sweeping. The
-//! state machine says when a survey is due, so idle keyspaces cost nothing.
+//! The background work of the etcd keyspaces whose shards are led here: ending leases, compacting and
+//! sweeping. The state machine says when a survey is due, so idle keyspaces cost nothing.
+
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use quoring_api::{command::Timestamp, error::Error, format::ClusterVersion};
-use quoring_core::shard::etcd::{self, Change, LeaseId};
+use quoring_core::shard::etcd::{self, Change, LeaseId, Revision, upkeep};
+use tokio::time::{Instant, sleep_until};
 
 use super::runner::{Job, Led, Pace, step_deadline};
 use crate::{
@@ -12,7 +15,11 @@ use crate::{
 };
 
 /// The leases of a keyspace that end at the same time.
-const MAX_ENDING_LEASES: usize = 32;
+const MAX_ENDING_LEASES: usize = 512;
+/// How long compacted history stays for running watches. A node that stalls for less time cancels none.
+const SWEEP_GRACE: Duration = Duration::from_secs(15);
+/// A sweep that has been due for this long gets no further grace from a new leader, milliseconds.
+const OVERDUE_SWEEP_MS: u64 = 120_000;
 
 /// Begins the jobs that the keyspaces of a shard need. Each of those asks for a new survey when it ends.
 #[derive(Default)]
@@ -32,7 +39,10 @@ impl Job for Survey {
         let now = shard.now;
         let chores = shard.read(move |view, own| etcd::chores(view, own, now)).await?;
         for keyspace in chores.sweeps {
-            shard.offer(Sweep { keyspace });
+            shard.offer(Sweep { keyspace, goal: None });
+        }
+        for keyspace in chores.aged {
+            shard.offer(Age { keyspace });
         }
         for (keyspace, leases) in chores.ended {
             shard.offer(EndLeases::<false> { keyspace, leases });
@@ -49,8 +59,32 @@ impl Job for Survey {
     }
 }
 
+struct Age {
+    keyspace: String,
+}
+
+impl Job for Age {
+    const NAME: &str = "compact a keyspace";
+
+    fn subject(&self) -> String {
+        self.keyspace.clone()
+    }
+
+    async fn step(&mut self, shard: &Led) -> Result<bool, Error> {
+        let keyspace = Keyspace::new(shard.router(), &self.keyspace);
+        unless_refused(keyspace.write(Change::Age, 0, step_deadline()).await.map(|_| false))
+    }
+
+    fn end(&mut self, shard: &Led) {
+        shard.group.signals().keyspaces.ask_at(Timestamp(0));
+    }
+}
+
 struct Sweep {
     keyspace: String,
+    /// The compacted revision when the job began, and the end of its grace. A later compaction gets a job and
+    /// a grace of its own.
+    goal: Option<(Revision, Instant)>,
 }
 
 impl Job for Sweep {
@@ -61,7 +95,28 @@ impl Job for Sweep {
     }
 
     async fn step(&mut self, shard: &Led) -> Result<bool, Error> {
-        unless_refused(Keyspace::new(shard.router(), &self.keyspace).sweep(step_deadline()).await)
+        let (keyspace, name) = (Keyspace::new(shard.router(), &self.keyspace), self.keyspace.clone());
+        let Some(pending) = shard.read(move |view, own| upkeep::pending_sweep(view, own, &name)).await?
+        else {
+            return Ok(false);
+        };
+        let mut until = pending.compacted;
+        if pending.is_readable {
+            let (now, is_overdue) = (Instant::now(), shard.now.0 > pending.since.0 + OVERDUE_SWEEP_MS);
+            let (goal, at) =
+                *self.goal.get_or_insert((until, if is_overdue { now } else { now + SWEEP_GRACE }));
+            if pending.passed >= goal {
+                return Ok(false);
+            }
+            if now < at {
+                sleep_until(at.min(now + SWEEP_GRACE / 15)).await;
+                return Ok(true);
+            }
+            until = goal;
+        }
+        let has_goals = shard.map.settings.version >= ClusterVersion::TENANTS;
+        let change = if has_goals { Change::SweepTo(until) } else { Change::Sweep };
+        unless_refused(keyspace.write(change, 0, step_deadline()).await.map(|_| true))
     }
 
     fn end(&mut self, shard: &Led) {
@@ -69,7 +124,7 @@ impl Job for Sweep {
     }
 }
 
-/// Large leases have a job of their own, because a lock must not wait for their rests.
+/// Large leases have a job of their own, because a lock must not wait for all of them.
 struct EndLeases<const ARE_LARGE: bool> {
     keyspace: String,
     leases: Vec<LeaseId>,
@@ -77,7 +132,6 @@ struct EndLeases<const ARE_LARGE: bool> {
 
 impl<const ARE_LARGE: bool> Job for EndLeases<ARE_LARGE> {
     const NAME: &str = if ARE_LARGE { "end large etcd leases" } else { "end etcd leases" };
-    const PACE: Pace = Pace { rest: if ARE_LARGE { Rest::WideWrite } else { Rest::NONE }, ..Pace::USUAL };
 
     fn subject(&self) -> String {
         self.keyspace.clone()
@@ -101,7 +155,7 @@ impl<const ARE_LARGE: bool> Job for EndLeases<ARE_LARGE> {
 /// A refusal is no failure: the lease was revoked since the survey, for example.
 fn unless_refused(result: Result<bool, Failure>) -> Result<bool, Error> {
     result.or_else(|failure| match failure {
-        Failure::Refused(_) => Ok(false),
+        Failure::Refused(_) | Failure::Failed(Error::Busy(_)) => Ok(false),
         Failure::Failed(error) => Err(error),
     })
 }

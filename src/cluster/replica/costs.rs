@@ -1,0 +1,57 @@
+//! What the requests of keyspaces count for in their [turns](super::turns).
+
+use std::{sync::LazyLock, thread::available_parallelism, time::Duration};
+
+use bytes::Bytes;
+use quoring_core::{
+    additions::{AddedProposal, AnyProposal, Extended::Added},
+    shard::etcd::{Change, Op, Txn},
+};
+
+use super::turns::{LONE_WINDOW, Lane, REQUEST_COST};
+
+/// The cost of each further key of a write.
+const KEY_COST: Duration = Duration::from_micros(40);
+/// The cost of each byte of a write.
+const BYTE_COST: Duration = Duration::from_nanos(16);
+/// How the encoded reply of a keyspace begins.
+const ETCD_REPLY: [u8; 2] = [127, 2];
+
+/// Returns the keyspace of an encoded proposal, with its lane and its cost.
+pub(super) fn of_write(command: &[u8]) -> Option<(String, (Lane, Duration))> {
+    let proposal = postcard::from_bytes::<AnyProposal<&str, &[u8]>>(command).ok()?;
+    let Added(AddedProposal::Etcd(write) | AddedProposal::WideEtcd(write)) = proposal else { return None };
+    let (lane, keys) = match &write.change {
+        Change::Txn(txn) => (if txn.is_wide() { Lane::WideWrite } else { Lane::Write }, keys_of(txn)),
+        Change::Grant { .. } | Change::Renew(_) | Change::Compact(_) | Change::Age => (Lane::Write, 1),
+        _ => (Lane::WideWrite, 1),
+    };
+    let cost = REQUEST_COST + KEY_COST * keys.saturating_sub(1) + BYTE_COST * command.len() as u32;
+    Some((write.keyspace, (lane, cost)))
+}
+
+/// Counts the keys of a transaction's longest path.
+fn keys_of(txn: &Txn) -> u32 {
+    let of_op = |op: &Op| if let Op::Txn(inner) = op { keys_of(inner) } else { 1 };
+    let of_branch = |ops: &[Op]| ops.iter().map(of_op).sum::<u32>();
+    of_branch(&txn.success).max(of_branch(&txn.failure)).max(txn.compare.len() as u32)
+}
+
+/// Returns the turn of a long read. A lone tenant scans on all CPUs.
+pub(super) fn of_scan() -> (Lane, Duration) {
+    static CPUS: LazyLock<usize> = LazyLock::new(|| available_parallelism().map_or(2, usize::from).max(2));
+    (Lane::Scan, LONE_WINDOW / *CPUS as u32)
+}
+
+/// Returns the bytes by which the state machine tells its own node the work of a write. They follow the reply.
+pub(super) fn trailer(work_us: Option<u64>) -> (bool, [u8; 8]) {
+    (work_us.is_some(), work_us.unwrap_or(0).to_be_bytes())
+}
+
+/// Takes those bytes off a reply.
+pub(super) fn take_work(reply: &mut Bytes) -> Option<Duration> {
+    let (rest, &[is_known, ref work_us @ ..]) = reply.strip_prefix(&ETCD_REPLY)?.split_last_chunk::<9>()?;
+    let work = (is_known == 1).then(|| Duration::from_micros(u64::from_be_bytes(*work_us)));
+    reply.truncate(ETCD_REPLY.len() + rest.len());
+    work
+}

@@ -1,0 +1,158 @@
+//! Evaluates a query on a replica's state: on the calling thread if it is short, and otherwise on another.
+
+use quoring_api::{
+    command::{Query, Timestamp},
+    error::Error,
+    ids::KeyRange,
+    names::Detail,
+};
+use quoring_core::{
+    additions::{self, AnyQuery, AnyReading, Extended::Released},
+    shard::{etcd, view::View},
+};
+use tokio::{sync::OwnedSemaphorePermit, time::Instant};
+
+use super::{
+    costs, disk_waits, list_views,
+    metered::{MeteredView, Metering},
+    shard::{LocalShards, ShardReplica, unavailable},
+    turns::Turn,
+    view::ShardView,
+};
+use crate::{
+    cluster::{consensus::host::Host, rpc::shard::Consistency},
+    runtime::{
+        tasks::spawn_blocking,
+        trace::{self, Phase},
+    },
+};
+
+/// A short read also takes time to be encoded and sent, so its evaluation counts this many times.
+const READ_WORK_FACTOR: u32 = 3;
+
+/// Evaluates a query, on a blocking thread if it takes long; `None` if the shard lacks part of the range.
+pub(super) async fn run_query(
+    host: &Host,
+    group: &ShardReplica,
+    key_range: KeyRange,
+    query: &AnyQuery,
+    now: Timestamp,
+    deadline: Instant,
+) -> Result<Option<AnyReading>, Error> {
+    trace::enter(Phase::Read);
+    if let Some(view) = list_views::view_of(host, group, query)? {
+        let (group, query) = (group.clone(), query.clone());
+        let read = move || run_on_view(&view, &group, key_range, &query, now);
+        return run_blocking(host.scan_permit(deadline), read).await;
+    }
+    // Most queries are a few lookups in memory: handing them to another thread would cost more than that.
+    let is_long = match query {
+        Released(Query::Names(scan)) => scan.detail == Detail::Count || scan.part.is_some(),
+        query => matches!(query, Released(Query::Tables { .. } | Query::Scan(_) | Query::Usage { .. })),
+    };
+    if !is_long && let Some(evaluation) = run_briefly(host, group, key_range, query, now, deadline).await? {
+        return Ok(evaluation);
+    }
+    let (group, query, memory) = (group.clone(), query.clone(), LocalShards::of(host).row_memory.nothing());
+    run_blocking(host.scan_permit(deadline), move || {
+        let Some(metering) = Metering::of(&query) else {
+            return run_on_view(&group.view()?, &group, key_range, &query, now);
+        };
+        let view = MeteredView::new(group.view()?, metering, memory);
+        let reading = run_on_view(&view, &group, key_range, &query, now)?;
+        view.finish(reading)
+    })
+    .await
+}
+
+/// Evaluates the read of a keyspace. One that turns out to be long waits for a further turn.
+pub(super) async fn run_in_turn(
+    host: &Host,
+    group: &ShardReplica,
+    (query, key_range): (&AnyQuery, KeyRange),
+    (read, mut turn): (&etcd::Read, Turn<'_>),
+    consistency: Consistency,
+    deadline: Instant,
+) -> Result<Option<AnyReading>, Error> {
+    let (began, now) = (Instant::now(), Timestamp(0));
+    turn.has_round = consistency == Consistency::Linearizable;
+    if !read.question.is_long()
+        && let Some(evaluation) = run_briefly(host, group, key_range, query, now, deadline).await?
+    {
+        turn.finish(began.elapsed() * READ_WORK_FACTOR);
+        return Ok(evaluation);
+    }
+    drop(turn);
+    let turn = group.holds().turns.take(&read.keyspace, costs::of_scan(), deadline).await?;
+    let (kept, group, query) = (list_views::view_of(host, group, query)?, group.clone(), query.clone());
+    let scan = run_blocking(host.scan_permit(deadline), move || {
+        let (view, began) = (kept.map_or_else(|| group.view(), Ok)?, Instant::now());
+        Ok((run_on_view(&view, &group, key_range, &query, now)?, began.elapsed()))
+    });
+    let (evaluation, work) = scan.await?;
+    turn.finish(work);
+    Ok(evaluation)
+}
+
+/// Evaluates a query unless that takes long.
+async fn run_briefly(
+    host: &Host,
+    group: &ShardReplica,
+    key_range: KeyRange,
+    query: &AnyQuery,
+    now: Timestamp,
+    deadline: Instant,
+) -> Result<Option<Option<AnyReading>>, Error> {
+    let mut needs_disk = false;
+    let inline = disk_waits::watch(|uses_files| {
+        needs_disk = !uses_files;
+        run_inline(group, key_range, query, now, uses_files)
+    })?;
+    if inline.is_some() || !needs_disk {
+        return Ok(inline);
+    }
+    // Many threads may wait for the disk, but few may scan. A long read begins again as a scan.
+    let (group, query) = (group.clone(), query.clone());
+    run_blocking(host.disk_read_permit(deadline), move || run_inline(&group, key_range, &query, now, true))
+        .await
+}
+
+/// Waits for a permit, and holds it while `read` runs on a blocking thread.
+async fn run_blocking<T: Send + 'static>(
+    permit: impl Future<Output = Result<OwnedSemaphorePermit, Error>>,
+    read: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    trace::enter(Phase::Queue);
+    let permit = permit.await?;
+    trace::enter(Phase::Read);
+    let result = spawn_blocking(move || {
+        let _permit = permit;
+        read()
+    });
+    result.await.map_err(unavailable)?
+}
+
+/// Evaluates a query on the calling thread; `None` if that would take long.
+fn run_inline(
+    group: &ShardReplica,
+    key_range: KeyRange,
+    query: &AnyQuery,
+    now: Timestamp,
+    uses_files: bool,
+) -> Result<Option<Option<AnyReading>>, Error> {
+    let view =
+        if uses_files { ShardView::bounded(group.reader()) } else { ShardView::cached(group.reader()) };
+    let view = view.map_err(unavailable)?;
+    let evaluation = run_on_view(&view, group, key_range, query, now);
+    if view.exceeded_budget() { Ok(None) } else { evaluation.map(Some) }
+}
+
+fn run_on_view(
+    view: &impl View,
+    group: &ShardReplica,
+    key_range: KeyRange,
+    query: &AnyQuery,
+    now: Timestamp,
+) -> Result<Option<AnyReading>, Error> {
+    additions::read(view, group.any_shard(), key_range, query, now).map_err(unavailable)
+}

@@ -1,0 +1,298 @@
+//! The one rule by which keyspaces share a shard: **a tenant may use what is idle, and under pressure
+//! tenants take turns by the work done.** It only decides when a request begins, so no safety depends on it.
+//!
+//! Each request has a *cost*, which is about its CPU time. Time on the network costs nothing. A tenant may
+//! have a *window* of cost under way, and its further requests wait in their order.
+//!
+//! - Alone, a tenant has a window that keeps the shard busy.
+//! - A *rival* is another tenant whose requests follow each other. Beside rivals, the window is what the
+//!   most modest rival asks for, so each round of the shard has equal work for both. The window is at least
+//!   the time of an idle round, in which the rival would wait anyway.
+//! - A request cannot be divided. Work that has kept another caller waiting is therefore followed by a rest
+//!   of the same cost.
+//!
+//! For example, A sends 1,000 puts at once, and B keeps 16 under way. On loopback, both then have 16 under
+//! way. With 20 ms between the nodes, A has 200, which fill the time in which B's puts travel.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use quoring_api::error::Error;
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout, timeout_at},
+};
+
+/// The cost of any request, from its gateway to its answer.
+pub(super) const REQUEST_COST: Duration = Duration::from_micros(100);
+/// The window of a tenant without a rival.
+pub(super) const LONE_WINDOW: Duration = Duration::from_millis(100);
+/// A smaller window would lose more by small log entries than a rival gains.
+const LEAST_WINDOW: Duration = Duration::from_micros(800);
+/// The time after an answer in which a tenant's next request is expected. It is twice the time that the
+/// answer took, within these bounds.
+const PRESENCE: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
+/// The longest rest. `etcdctl` waits only 5 s.
+const MAX_TURN_REST: Duration = Duration::from_secs(2);
+/// The interval at which a waiting request looks whether its rivals have left, or its rest is over.
+const TURN_LOOK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A tenant has a queue and a window for each, so that its own lists keep no renewal of a lease waiting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lane {
+    Read,
+    Write,
+    /// A write whose size does not bound its work.
+    WideWrite,
+    /// A read that has turned out to be long.
+    Scan,
+}
+
+/// The turns at one replica.
+#[derive(Default)]
+pub(super) struct Turns {
+    state: Mutex<State>,
+    /// Whether the shard has had a write of another API since the last turn ended.
+    has_other_writes: AtomicBool,
+}
+
+#[derive(Default)]
+struct State {
+    /// Only the tenants that are present, or rest.
+    tenants: BTreeMap<Arc<str>, Tenant>,
+    /// The time of a read and of a write in an idle shard.
+    idle_rounds: [Option<Duration>; 2],
+    running: usize,
+}
+
+struct Tenant {
+    queues: Arc<[Queue; 4]>,
+    lanes: [Account; 4],
+    /// The cost of its requests that wait or run.
+    demand: Duration,
+    present_until: Instant,
+    is_rival: bool,
+}
+
+#[derive(Default)]
+struct Queue {
+    head: tokio::sync::Mutex<()>,
+    freed: Notify,
+}
+
+#[derive(Clone, Copy)]
+struct Account {
+    running: Duration,
+    /// The work that its next request is expected to do beyond its own cost.
+    expected: Duration,
+    rests_until: Instant,
+}
+
+impl Tenant {
+    fn new(now: Instant) -> Self {
+        let lanes = [Account { running: Duration::ZERO, expected: Duration::ZERO, rests_until: now }; 4];
+        Self { queues: Arc::default(), lanes, demand: Duration::ZERO, present_until: now, is_rival: false }
+    }
+
+    fn is_present(&self, now: Instant) -> bool {
+        !self.demand.is_zero() || now < self.present_until
+    }
+
+    fn rests(&self, now: Instant) -> bool {
+        self.lanes.iter().any(|lane| now < lane.rests_until)
+    }
+}
+
+impl State {
+    fn others(&self, name: &str, now: Instant) -> impl Iterator<Item = &Tenant> {
+        self.tenants
+            .iter()
+            .filter(move |(other, it)| ***other != *name && it.is_present(now))
+            .map(|(_, it)| it)
+    }
+}
+
+/// A request that waits or runs.
+pub(super) struct Turn<'t> {
+    turns: &'t Turns,
+    name: Arc<str>,
+    lane: Lane,
+    cost: Duration,
+    /// What it has taken of the window, once it runs.
+    taken: Option<Duration>,
+    began: Instant,
+    began_idle: bool,
+    /// Whether it has waited for a majority, so that its time is that of a round.
+    pub(super) has_round: bool,
+    work: Option<Duration>,
+}
+
+impl Turns {
+    pub(super) fn note_other_write(&self) {
+        if !self.has_other_writes.load(Relaxed) {
+            self.has_other_writes.store(true, Relaxed);
+        }
+    }
+
+    /// Waits for a turn. A quarter of the time stays for the request, because a write that began just before
+    /// its deadline would have an unknown outcome.
+    pub(super) async fn take(
+        &self,
+        name: &str,
+        (lane, cost): (Lane, Duration),
+        deadline: Instant,
+    ) -> Result<Turn<'_>, Error> {
+        let began = Instant::now();
+        let (name, queues) = {
+            let tenants = &mut self.state.lock().tenants;
+            let name = tenants.get_key_value(name).map(|(name, _)| name.clone()).unwrap_or_else(|| {
+                tenants.retain(|_, tenant| tenant.is_present(began) || tenant.rests(began));
+                name.into()
+            });
+            let tenant = tenants.entry(name.clone()).or_insert_with(|| Tenant::new(began));
+            (tenant.is_rival, tenant.demand) = (tenant.is_present(began), tenant.demand + cost);
+            (name, tenant.queues.clone())
+        };
+        let mut turn = Turn {
+            turns: self,
+            name,
+            lane,
+            cost,
+            taken: None,
+            began,
+            began_idle: false,
+            has_round: true,
+            work: None,
+        };
+        let queue = &queues[lane as usize];
+        if queue.head.try_lock().is_ok() && turn.begin() {
+            return Ok(turn);
+        }
+        let wait = async {
+            let _head = queue.head.lock().await;
+            while !turn.begin() {
+                let _ = timeout(TURN_LOOK_INTERVAL, queue.freed.notified()).await;
+            }
+        };
+        match Box::pin(timeout_at(deadline - (deadline - began) / 4, wait)).await {
+            Ok(()) => Ok(turn),
+            Err(_) => Err(Error::Busy("the keyspace has more requests than its shard can do".into())),
+        }
+    }
+}
+
+impl Turn<'_> {
+    /// Begins the request if the rule allows that.
+    fn begin(&mut self) -> bool {
+        let (mut state, now) = (self.turns.state.lock(), Instant::now());
+        let round = state.idle_rounds[usize::from(self.lane != Lane::Read)].unwrap_or_default();
+        let least = round.clamp(LEAST_WINDOW, LONE_WINDOW);
+        let modest = state.others(&self.name, now).filter(|it| it.is_rival).map(|it| it.demand).min();
+        let window = modest.map_or(LONE_WINDOW, |demand| demand.clamp(least, LONE_WINDOW));
+        let Some(tenant) = state.tenants.get_mut(&self.name) else { return true };
+        let account = &mut tenant.lanes[self.lane as usize];
+        let cost = self.cost + account.expected;
+        if now + window < account.rests_until
+            || (!account.running.is_zero() && account.running + cost > window)
+        {
+            return false;
+        }
+        account.running += cost;
+        (self.taken, self.began, self.began_idle) = (Some(cost), now, state.running == 0);
+        state.running += 1;
+        true
+    }
+
+    /// Ends the turn of a request that has been carried out, with this much work at the shard.
+    pub(super) fn finish(mut self, work: Duration) {
+        self.work = Some(work);
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        let (mut state, now) = (self.turns.state.lock(), Instant::now());
+        let took = now - self.began;
+        state.running -= usize::from(self.taken.is_some());
+        if let Some((work, round)) =
+            self.work.filter(|_| self.has_round).zip(state.idle_rounds.get_mut(self.lane as usize))
+        {
+            // Only an idle shard shows that its rounds have become longer, and one election does not.
+            let most = round.map(|old| if self.began_idle { 2 * old.max(LEAST_WINDOW) } else { old });
+            *round = Some(took.saturating_sub(work).min(most.unwrap_or(took)));
+        }
+        let was_in_the_way = state.others(&self.name, now).next().is_some()
+            | (self.lane == Lane::WideWrite && self.turns.has_other_writes.swap(false, Relaxed));
+        let Some(tenant) = state.tenants.get_mut(&self.name) else { return };
+        tenant.demand -= self.cost;
+        tenant.present_until = tenant.present_until.max(now + (2 * took).clamp(PRESENCE[0], PRESENCE[1]));
+        let account = &mut tenant.lanes[self.lane as usize];
+        account.running -= self.taken.unwrap_or_default();
+        if let Some(work) = self.work {
+            if self.lane == Lane::WideWrite {
+                account.expected = work.max(account.expected / 2);
+            }
+            if was_in_the_way {
+                account.rests_until = (account.rests_until.max(now) + work).min(now + MAX_TURN_REST);
+            }
+        }
+        tenant.queues[self.lane as usize].freed.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use tokio::time::advance;
+
+    use super::*;
+
+    /// Takes the turns that need no wait.
+    fn take<'t>(turns: &'t Turns, name: &str, lane: Lane, most: usize) -> Vec<Turn<'t>> {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        std::iter::from_fn(|| turns.take(name, (lane, REQUEST_COST), deadline).now_or_never()?.ok())
+            .take(most)
+            .collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_gets_what_is_idle_or_as_much_as_its_rival() {
+        for (round_ms, beside_rival) in [(1, 16), (20, 200)] {
+            let turns = Turns::default();
+            let flood = || take(&turns, "a", Lane::Write, usize::MAX).len();
+            let first = take(&turns, "b", Lane::Write, 1).remove(0);
+            assert_eq!(flood(), 1_000, "one request makes no rival");
+            advance(Duration::from_millis(round_ms)).await;
+            first.finish(Duration::ZERO);
+            let rival = take(&turns, "b", Lane::Write, 16);
+            assert_eq!((rival.len(), flood()), (16, beside_rival));
+            drop(rival);
+            advance(PRESENCE[1]).await;
+            assert_eq!(flood(), 1_000);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_work_that_was_in_the_way_needs_a_rest() {
+        let (turns, second) = (Turns::default(), Duration::from_secs(1));
+        let wide = |most| take(&turns, "a", Lane::WideWrite, most);
+        wide(1).remove(0).finish(second);
+        assert_eq!(wide(9).len(), 1);
+        turns.note_other_write();
+        wide(1).remove(0).finish(second);
+        assert_eq!((wide(9).len(), take(&turns, "a", Lane::Write, 9).len()), (0, 9));
+        advance(second).await;
+        let slow = wide(1).remove(0);
+        advance(second).await;
+        turns.note_other_write();
+        slow.finish(Duration::ZERO);
+        assert_eq!(wide(1).len(), 1, "time on the network is no work");
+    }
+}
