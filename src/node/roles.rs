@@ -15,6 +15,7 @@ use super::{
     storage::corruption,
     worker::state::Worker,
 };
+use crate::cluster::router::reach::Reach;
 use crate::{
     cluster::peer::{Links, Peer},
     runtime::tasks::Tasks,
@@ -123,7 +124,10 @@ impl Roles {
         if node.router.requires_tokens() == Some(true) {
             node.authenticator.check_token_ttl().map_err(NotReady::TokensUnconfirmed)?;
         }
-        node.isolation.lock().clone().map_or(Ok(()), Err)
+        let reach = *node.router.reach().borrow();
+        let cut_off =
+            reach.fault().filter(|_| reach == Reach::CutOff).map(|why| NotReady::Isolated(why.into()));
+        node.isolation.lock().clone().or(cut_off).map_or(Ok(()), Err)
     }
 
     /// Returns why the node is not ready after its store was rolled back from this durable sequence number.

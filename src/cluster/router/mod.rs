@@ -16,6 +16,7 @@ mod etcd_cache;
 mod forward;
 pub mod leases;
 mod quotas;
+pub(crate) mod reach;
 mod replica_selector;
 mod requests;
 mod shard_ref;

@@ -27,6 +27,7 @@ use tokio::{
 use super::{
     etcd_cache::{counts::Counts, feed::KeyspaceFeeds},
     quotas::ShardQuotas,
+    reach::Reach,
     transactions::Transactions,
     unresponsive::Unresponsive,
     watch::feeds::Feeds,
@@ -98,6 +99,7 @@ pub(super) struct Inner {
     pub(super) feeds: Feeds,
     pub(super) keyspace_feeds: KeyspaceFeeds,
     pub(super) list_counts: Counts,
+    reach: watch::Sender<Reach>,
     tasks: Tasks,
 }
 
@@ -124,6 +126,7 @@ impl Router {
             feeds: Feeds::default(),
             keyspace_feeds: KeyspaceFeeds::default(),
             list_counts: Counts::default(),
+            reach: watch::Sender::default(),
             tasks: Tasks::new("router"),
         };
         Self(Arc::new(inner), None)
@@ -172,6 +175,10 @@ impl Router {
             *current = epoch;
             true
         })
+    }
+
+    pub(crate) fn reach(&self) -> &watch::Sender<Reach> {
+        &self.0.reach
     }
 
     /// Subscribes to the epoch of this node's map.

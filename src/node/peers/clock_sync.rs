@@ -19,6 +19,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
+use super::reach;
 use crate::{
     cluster::{consensus::group::Group, replica::ShardReplica},
     node::state::{Node, UNFIT_TRANSFER_TIMEOUT},
@@ -55,6 +56,7 @@ pub(in crate::node) async fn run(node: Arc<Node>) {
         let voters: Vec<Voters> = groups.iter().map(|group| group.voter_sets()).collect();
         let peers = peers(&node, &groups);
         node.contacts.lock().tick(&peers, Instant::now());
+        reach::update(&node);
         for peer in peers {
             poll(&node, peer, &polls, &news);
         }

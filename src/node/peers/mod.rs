@@ -9,5 +9,6 @@ pub(super) mod failure_detector;
 pub(super) mod foreign;
 pub(super) mod map_sync;
 pub(super) mod public_urls;
+mod reach;
 pub(super) mod relocated;
 pub(super) mod rollback;

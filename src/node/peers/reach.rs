@@ -1,0 +1,24 @@
+//! Tells the router whether this node is cut off, from the answers to the exchanges of clocks.
+
+use crate::{
+    cluster::{peer::ConnectionClass, router::reach::Reach},
+    node::state::Node,
+};
+
+/// A peer that has not answered for this long is out of reach, milliseconds. It is asked every second.
+const CUT_OFF_AFTER_MS: u64 = 4_000;
+
+pub(super) fn update(node: &Node) {
+    let Some(map) = node.router.map().filter(|map| !map.coordinators.is_empty()) else { return };
+    let silent_ms = node.contacts.lock().silent_ms();
+    let hears = |other| match silent_ms.get(&other) {
+        Some(silent_ms) => *silent_ms < CUT_OFF_AFTER_MS,
+        None => Some(other) == node.id() || node.links.is_connected(other, ConnectionClass::Main),
+    };
+    let reach = Reach::judge(&map, &hears, &|other| node.links.is_down(other));
+    if node.router.reach().send_if_modified(|known| std::mem::replace(known, reach) != reach)
+        && reach == Reach::CutOff
+    {
+        tracing::warn!("this node is cut off from every majority, and sends its gRPC clients to other nodes");
+    }
+}
