@@ -86,7 +86,7 @@ pub fn install() -> Result<PrometheusHandle, InstallError> {
 
 /// Measures the process, and returns all metrics as Prometheus text.
 pub fn render(recorder: &PrometheusHandle) -> String {
-    let process = metrics_process::collector::collect();
+    let (process, mut standard) = (metrics_process::collector::collect(), String::new());
     for (name, value) in [
         (PROCESS_RESIDENT_MEMORY_BYTES, process.resident_memory_bytes),
         (PROCESS_VIRTUAL_MEMORY_BYTES, process.virtual_memory_bytes),
@@ -97,15 +97,21 @@ pub fn render(recorder: &PrometheusHandle) -> String {
     ] {
         if let Some(value) = value {
             metrics::gauge!(name).set(value as f64);
+            standard += &format!("{}{name} {value}\n", heading(name, "gauge"));
         }
     }
     let mut text = recorder.render();
     // The recorder's counters are integers, and whole seconds are too coarse for a rate.
     if let Some(seconds) = process.cpu_seconds_total {
-        text += &heading(PROCESS_CPU_SECONDS_TOTAL, "counter");
-        text += &format!("{PROCESS_CPU_SECONDS_TOTAL} {seconds}\n");
+        let lines = format!(
+            "{}{PROCESS_CPU_SECONDS_TOTAL} {seconds}\n",
+            heading(PROCESS_CPU_SECONDS_TOTAL, "counter")
+        );
+        text += &lines;
+        standard += &lines;
     }
-    text + KEYSPACE_GAUGES.lock().as_str()
+    // Dashboards know these under the names that Prometheus' own clients give them.
+    text + &standard.replace("quoring_process_", "process_") + KEYSPACE_GAUGES.lock().as_str()
 }
 
 /// Returns the lines before the series of a metric that the recorder does not keep.
