@@ -19,6 +19,7 @@ pub fn targets() -> Vec<Target> {
         state::TARGET,
         merge::TARGET,
         crate::runtime::backup::fuzz::TARGET,
+        crate::runtime::etcd_file::fuzz::TARGET,
         crate::tools::import_export::fuzz::TARGET,
     ];
     [crate::http::fuzz::TARGETS, &binary].concat()

@@ -19,6 +19,7 @@ use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line},
     operations::review::{DryRun, Review, accepted, unchanged},
+    restore::etcd_file::Import,
     show::or_dash,
     table,
 };
@@ -37,7 +38,8 @@ const WRITE_RATE_INTERVAL: Duration = Duration::from_secs(1);
     quoring keyspace create blue --quota 8GiB\n  \
     quoring keyspace assign blue 'etcd-node-*' apiserver-1\n  \
     quoring keyspace list\n  \
-    quoring keyspace update blue --quota 16GiB\n  \
+    quoring keyspace update blue --quota 16GiB --auto-compaction 1h\n  \
+    quoring keyspace import blue snapshot.db\n  \
     quoring keyspace remove blue")]
 pub(super) struct Keyspace {
     #[command(subcommand)]
@@ -79,6 +81,12 @@ enum KeyspaceCommand {
         #[command(flatten)]
         dry_run: DryRun,
     },
+    /// Fill a keyspace from a snapshot of etcd, with its keys and leases
+    ///
+    /// The command checks the whole file first, and asks if the keyspace has keys. The keyspace serves no client
+    /// until the import is complete, and its revision then exceeds etcd's. To move back to etcd, run etcdctl
+    /// snapshot save.
+    Import(Import),
     /// Show each keyspace's size, revision, load and shard
     ///
     /// If a shard does not answer, the command prints the other keyspaces, and exits with 1.
@@ -87,7 +95,7 @@ enum KeyspaceCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Change a keyspace's quota or raise its revision, and print the keyspace as JSON
+    /// Change a keyspace's quota or automatic compaction, or raise its revision, and print the keyspace as JSON
     Update(KeyspaceSettings),
     /// Delete a keyspace with all its keys, and revoke its token
     ///
@@ -108,7 +116,11 @@ struct KeyspaceSettings {
     /// The size of keys and history beyond which puts are refused [default for a new keyspace: 2GiB]
     #[arg(long, value_name = "SIZE", value_parser = parse_size_bytes)]
     quota: Option<u64>,
-    /// Raise the revision to at least this, as a move from etcd needs; that ends all watches
+    /// Compact the history automatically, and keep at least this much of it, such as 1h [default for a new
+    /// keyspace: off]
+    #[arg(long, value_name = "RETENTION", alias = "auto-compaction-retention")]
+    auto_compaction: Option<String>,
+    /// Raise the revision to at least this; that ends all watches
     #[arg(long, value_name = "REVISION")]
     min_revision: Option<u64>,
     #[command(flatten)]
@@ -117,7 +129,12 @@ struct KeyspaceSettings {
 
 impl KeyspaceSettings {
     fn body(&self) -> Value {
-        json!({ "quota": self.quota, "min_revision": self.min_revision })
+        let mut body = json!({ "quota": self.quota, "min_revision": self.min_revision });
+        // An older node refuses a member that it does not know.
+        if let Some(retention) = &self.auto_compaction {
+            body["auto_compaction"] = json!(retention);
+        }
+        body
     }
 }
 
@@ -134,10 +151,14 @@ impl Keyspace {
             KeyspaceCommand::Confirm { name, dry_run } => {
                 block_on(confirm(&connection.client()?, name, dry_run))
             }
+            KeyspaceCommand::Import(import) => block_on(import.run(connection)),
             KeyspaceCommand::List { json } => block_on(list(&connection.client()?, *json)),
-            KeyspaceCommand::Update(KeyspaceSettings { quota: None, min_revision: None, .. }) => {
-                Err(Failure::Usage("give --quota or --min-revision".into()))
-            }
+            KeyspaceCommand::Update(KeyspaceSettings {
+                quota: None,
+                auto_compaction: None,
+                min_revision: None,
+                ..
+            }) => Err(Failure::Usage("give --auto-compaction, --quota or --min-revision".into())),
             KeyspaceCommand::Update(settings) => block_on(update(&connection.client()?, settings)),
             KeyspaceCommand::Remove { name, review } => remove(connection, name, review),
         }

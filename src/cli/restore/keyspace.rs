@@ -32,11 +32,7 @@ impl Replacement<'_> {
         backup: &mut Backup,
         reach: impl Future<Output = Result<Target, Failure>>,
     ) -> Result<(), Failure> {
-        if let Some(name) = [self.from, self.into].into_iter().find(|name| !etcd::is_name(name)) {
-            return Err(Failure::Usage(format!(
-                "{name:?} is not the name of a keyspace, which has up to 64 letters, digits and -_.:@"
-            )));
-        }
+        [self.from, self.into].into_iter().try_for_each(check_name)?;
         let mut found = Keyspaces::wanting(self.from);
         verify_with(backup, &mut found, &mut |_| false).await?;
         let (status, attempt) = (self.status_in(&found)?, Attempt::new(reach.await?, self.into));
@@ -61,7 +57,7 @@ impl Replacement<'_> {
                 ));
             }
         }
-        attempt.begin(&status).await.map_err(failed)?;
+        attempt.begin(status.revision, status.quota_bytes).await.map_err(failed)?;
         Box::pin(fill(&attempt, backup, found, status.keys))
             .await
             .inspect_err(|_| warn("the keyspace serves no client until a restore of it is complete"))?;
@@ -78,9 +74,20 @@ impl Replacement<'_> {
     }
 }
 
+pub(super) fn check_name(name: &str) -> Result<(), Failure> {
+    let why =
+        || format!("{name:?} is not the name of a keyspace, which has up to 64 letters, digits and -_.:@");
+    if etcd::is_name(name) { Ok(()) } else { Err(Failure::Usage(why())) }
+}
+
 /// Loads the emptied keyspace, and opens it.
 async fn fill(attempt: &Attempt, backup: &mut Backup, found: Keyspaces, keys: u64) -> Result<(), Failure> {
     attempt.load(backup, found, &progress_in("keys", keys)).await.map_err(failed)?;
+    open(attempt, keys).await
+}
+
+/// Lets the clients into a keyspace that has all its keys.
+pub(super) async fn open(attempt: &Attempt, keys: u64) -> Result<(), Failure> {
     // A forced recovery may have lost acknowledged parts meanwhile.
     let loaded = attempt.present().await.map_err(failed)?;
     if loaded.keys != keys {

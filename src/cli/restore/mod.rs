@@ -1,5 +1,6 @@
 //! `quoring restore`. It verifies all that it will read before it starts or changes anything.
 
+pub(super) mod etcd_file;
 pub(super) mod inspect;
 mod keyspace;
 mod progress;

@@ -11,7 +11,7 @@ use quoring_api::{bodies::keyspaces::Keyspace, format, lease::LEASE_TABLE, resto
 use quoring_client::{Request, Target, TargetError};
 use quoring_core::shard::{
     cell,
-    etcd::{self, Change, CopiedCell, Entry, LeaseId, Phase, Place, Status},
+    etcd::{self, Change, CopiedCell, Entry, LeaseId, Phase, Place, Revision, Status},
     keys,
     view::Fatal,
 };
@@ -86,6 +86,13 @@ impl Keyspaces {
     }
 }
 
+/// The keys that have not been sent yet.
+#[derive(Default)]
+pub(crate) struct Part {
+    entries: Vec<Entry>,
+    bytes: usize,
+}
+
 /// One attempt to restore a keyspace. A later attempt has another id, so it starts afresh, and the shard
 /// refuses the rest of this one.
 pub(crate) struct Attempt {
@@ -123,10 +130,36 @@ impl Attempt {
         }
     }
 
-    /// Empties the keyspace, and shuts its clients out. The status is that in the backup.
-    pub(crate) async fn begin(&self, status: &Status) -> Result<(), TargetError> {
-        let (id, revision, quota_bytes) = (self.id, status.revision, status.quota_bytes);
-        self.send(Change::BeginRestore { id, revision, quota_bytes }).await
+    /// Empties the keyspace, and shuts its clients out. The quota counts only for a new keyspace.
+    pub(crate) async fn begin(&self, revision: Revision, quota_bytes: u64) -> Result<(), TargetError> {
+        self.send(Change::BeginRestore { id: self.id, revision, quota_bytes }).await
+    }
+
+    /// Sends leases, each with its TTL.
+    pub(crate) async fn load_leases(&self, leases: &[(LeaseId, i64)]) -> Result<(), TargetError> {
+        const LEASES_AT_ONCE: usize = 2_000;
+        for part in leases.chunks(LEASES_AT_ONCE) {
+            self.send(Change::Load { id: self.id, leases: part.to_vec(), entries: Vec::new() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Adds a key to a part, and sends the part once it is full or the last. Returns whether it has. Only one
+    /// part is under way, so the writes of the shard's other keyspaces wait for no more.
+    pub(crate) async fn load_key(
+        &self,
+        part: &mut Part,
+        entry: Entry,
+        is_last: bool,
+    ) -> Result<bool, TargetError> {
+        part.bytes += entry.size_bytes();
+        part.entries.push(entry);
+        if part.bytes < REQUEST_BYTES && !is_last {
+            return Ok(false);
+        }
+        self.send(Change::Load { id: self.id, leases: Vec::new(), entries: mem::take(part).entries })
+            .await
+            .map(|()| true)
     }
 
     /// Sends the wanted keyspace of a verified backup, and reports the number of keys that have arrived.
@@ -137,15 +170,14 @@ impl Attempt {
         report: &dyn Fn(u64),
     ) -> Result<(), Error> {
         let Keyspaces { wanted, leases, entries, .. } = found;
-        let load = |leases, entries| self.send(Change::Load { id: self.id, leases, entries });
-        load(leases, Vec::new()).await?;
+        self.load_leases(&leases).await?;
         let row = etcd::row(&wanted);
         let position = backup.partitioner().position(&row);
         let mut arcs = backup.manifest().sections.iter().map(|section| section.key_range);
         let arc = arcs.find(|arc| arc.contains(position)).expect("a backup covers the ring");
         backup.seek_cells(arc).await?;
         let (_, end) = keys::row(LEASE_TABLE, position, &row);
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut part = Part::default();
         let count = entries.len() as u64;
         for (number, (place, mut entry)) in (1..).zip(entries) {
             while entry.value.is_none() {
@@ -159,13 +191,8 @@ impl Attempt {
                     entry.value = Some(Bytes::copy_from_slice(value));
                 }
             }
-            bytes += entry.size_bytes();
-            batch.push(entry);
-            if bytes >= REQUEST_BYTES || number == count {
-                // Only one part is under way, so the writes of the shard's other keyspaces wait for no more.
-                load(Vec::new(), mem::take(&mut batch)).await?;
+            if self.load_key(&mut part, entry, number == count).await? {
                 report(number);
-                bytes = 0;
             }
         }
         Ok(())

@@ -1,0 +1,144 @@
+//! `quoring keyspace import`: checks a file of etcd, asks, and restores a keyspace from it.
+
+use std::{
+    cell::Cell,
+    fs::{File, TryLockError},
+    path::PathBuf,
+};
+
+use clap::Args;
+use indicatif::HumanBytes;
+use quoring_api::{format::ClusterVersion, units::format_size_bytes};
+use quoring_client::Target;
+use quoring_core::shard::etcd::upkeep;
+
+use super::{
+    keyspace::{check_name, open},
+    progress::{bar, progress_in},
+    question::{confirms, terminal},
+    source::{failed, warn},
+};
+use crate::{
+    cli::{
+        data::Connection,
+        exit::{Failure, print_line},
+        show::counted,
+    },
+    runtime::etcd_file::{Error, Snapshot},
+    tools::restore::keyspace::{Attempt, Part},
+};
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Import {
+    /// The keyspace's name
+    name: String,
+    /// The file of etcdctl snapshot save, or the member/snap/db or data directory of a stopped etcd
+    file: PathBuf,
+    /// Check the file, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Replace the keyspace's keys without asking
+    #[arg(long, short)]
+    yes: bool,
+}
+
+impl Import {
+    pub(in crate::cli) async fn run(&self, connection: &Connection) -> Result<(), Failure> {
+        let (name, client) = (&self.name, connection.client()?);
+        check_name(name)?;
+        let mut snapshot = self.check_file()?;
+        // An older shard might refuse some leases only after it has been emptied.
+        if client.versions().await?.version < ClusterVersion::TENANTS {
+            return Err(failed(
+                "this needs cluster version 13; upgrade every node, then run `quoring version raise`",
+            ));
+        }
+        let attempt = Attempt::new(Target::of(client).await.map_err(failed)?, name);
+        let (before, quota_bytes) =
+            (attempt.present().await.map_err(failed)?, upkeep::quota_for(snapshot.size_bytes));
+        if (1..snapshot.size_bytes).contains(&before.quota_bytes) {
+            return Err(failed(format!(
+                "the keys need {}, which exceeds the quota, so nothing was changed; first run \
+                 `quoring keyspace update {name} --quota {}`",
+                HumanBytes(snapshot.size_bytes),
+                format_size_bytes(quota_bytes)
+            )));
+        }
+        // The keys of an interrupted import are no loss.
+        let lost_keys = if before.state == "open" { before.keys } else { 0 };
+        let (keys, leases) = (counted(snapshot.keys, "key"), counted(snapshot.leases.len() as u64, "lease"));
+        let place = match before.state.is_empty() {
+            true => format!("the new keyspace {name:?}"),
+            false => format!("keyspace {name:?}, in place of its {}", counted(lost_keys, "key")),
+        };
+        let plan = format!("{keys} and {leases} of revision {} into {place}", snapshot.revision);
+        if self.dry_run {
+            return print_line(&format!("dry run: would import {plan}"));
+        }
+        let no_terminal = || Failure::Usage(format!("add --yes to import {plan}"));
+        if lost_keys > 0
+            && !self.yes
+            && !confirms(&mut *terminal().ok_or_else(no_terminal)?, &format!("Import {plan}?"))
+        {
+            return Err(failed("not confirmed; nothing was changed"));
+        }
+        attempt.begin(snapshot.revision, quota_bytes).await.map_err(failed)?;
+        let filled = Box::pin(self.fill(&attempt, &mut snapshot)).await;
+        filled.inspect_err(|_| warn("the keyspace serves no client until an import of it is complete"))?;
+        print_line(&format!("imported {plan}"))
+    }
+
+    fn unreadable(&self, why: impl std::fmt::Display) -> Failure {
+        failed(format!("{}: {why}", self.file.display()))
+    }
+
+    fn check_file(&self) -> Result<Snapshot<File>, Failure> {
+        let path =
+            Some(self.file.join("member/snap/db")).filter(|path| path.exists()).unwrap_or(self.file.clone());
+        if !path.metadata().map_err(|why| self.unreadable(why))?.is_file() {
+            return Err(self.unreadable("this is neither a regular file nor a data directory of etcd"));
+        }
+        let file = File::open(path).map_err(|why| self.unreadable(why))?;
+        if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+            return Err(
+                self.unreadable("etcd still writes this file; stop etcd, or use `etcdctl snapshot save`")
+            );
+        }
+        let (bar, shown) = (bar("checking", 100).with_prefix("percent"), Cell::new(0));
+        let report = |percent| {
+            if shown.replace(percent) != percent {
+                bar.set_position(percent);
+            }
+        };
+        let snapshot = Snapshot::open(file, &report).map_err(|why| self.unreadable(why))?;
+        drop(bar);
+        if !snapshot.has_checksum {
+            warn(
+                "the file has no checksum, so a damaged value goes unnoticed; after a crash of etcd, it may lack the \
+                  last writes",
+            );
+        }
+        if snapshot.orphans > 0 {
+            warn(&format!(
+                "the file lacks the leases of {}, which will never expire",
+                counted(snapshot.orphans, "key")
+            ));
+        }
+        Ok(snapshot)
+    }
+
+    async fn fill(&self, attempt: &Attempt, snapshot: &mut Snapshot<File>) -> Result<(), Failure> {
+        attempt.load_leases(&Vec::from_iter(snapshot.leases.clone())).await.map_err(failed)?;
+        let (mut part, keys, report) = (Part::default(), snapshot.keys, progress_in("keys", snapshot.keys));
+        for number in 1..=keys {
+            let entry = snapshot
+                .next_entry()
+                .and_then(|it| it.ok_or(Error::Damaged("it has changed since its check")));
+            let entry = entry.map_err(|why| self.unreadable(why))?;
+            if attempt.load_key(&mut part, entry, number == keys).await.map_err(failed)? {
+                report(number);
+            }
+        }
+        open(attempt, keys).await
+    }
+}
