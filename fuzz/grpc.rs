@@ -5,7 +5,7 @@ use prost::Message as _;
 use quoring_core::shard::etcd::{Entry, Op, Outcome, Record};
 use quoring_etcd::{self as wire, Request, WatchOrder};
 
-use super::{inbox::Framing, message::Message, method::Method, requests};
+use super::{inbox::Framing, json, message::Message, method::Method, requests};
 use crate::{
     cluster::router::{Consistency, etcd::Order},
     fuzz::{
@@ -28,7 +28,26 @@ const PARSERS: &[Parser] = &[
         orders.map(|order| wire::WatchRequest { order: Some(order) }.encode_to_vec()).into()
     }),
     (|input| requests::timeout(input).is_some(), || vec![b"99999999H".to_vec()]),
+    (in_json, || {
+        vec![
+            br#"{"compare":[{"key":"YQ","target":"MOD","modRevision":1e3}],"failure":[{"request_txn":{}}]}"#
+                .into(),
+        ]
+    }),
 ];
+
+/// JSON becomes whole messages that prost decodes.
+fn in_json(input: &[u8]) -> bool {
+    let (_, schema, _) = json::route("kv/txn").expect("it is served");
+    let Ok(arrived) = json::frames(input, schema) else { return false };
+    let mut framing = Framing::default();
+    framing.arrived = arrived;
+    while let Some(message) = framing.take(usize::MAX).expect("it is framed") {
+        wire::TxnRequest::decode(message).expect("it is a transaction");
+    }
+    assert!(framing.is_empty());
+    true
+}
 
 fn frame(message: &[u8]) -> Vec<u8> {
     [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat()

@@ -32,7 +32,7 @@ use super::{
 use crate::{
     cluster::{
         diagnosis::{history::Historian, survey::Surveyor},
-        router::Router,
+        router::{Router, reach::Reach},
     },
     runtime::{
         authenticator::Authenticator,
@@ -193,6 +193,18 @@ pub(super) struct Inspection {
 impl Gateway {
     pub(super) fn inspection(&self) -> Result<&Inspection, Error> {
         self.inspection.as_ref().ok_or_else(|| Error::Unavailable("this gateway reaches no nodes".into()))
+    }
+
+    pub(super) fn reach(&self) -> Reach {
+        self.inspection.as_ref().map_or(Reach::Majority, |it| *it.router.reach().borrow())
+    }
+
+    /// Returns once this node is cut off.
+    pub(super) async fn cut_off(&self) {
+        match &self.inspection {
+            Some(it) => drop(it.router.reach().subscribe().wait_for(|reach| *reach == Reach::CutOff).await),
+            None => std::future::pending().await,
+        }
     }
 
     /// See [`Surveyor::diagnose`].

@@ -37,6 +37,9 @@ pub(crate) const MAX_CONNECTION_BUFFER_BYTES: usize = 256 << 10;
 
 /// Open streams of an HTTP/2 connection; clients are told the limit, and wait.
 pub(crate) const MAX_HTTP2_STREAMS: usize = 128;
+/// The same once a connection has begun with a gRPC call. No keyspace gets as many, so a call beyond its
+/// share gets a status, and does not wait in its client.
+pub(crate) const MAX_GRPC_STREAMS: usize = 65_536;
 /// Running requests of an HTTP/2 connection, with those that the client has reset; beyond it
 /// `REFUSED_STREAM`.
 pub(crate) const MAX_HTTP2_RUNNING: usize = 256;
@@ -49,13 +52,13 @@ pub(crate) const MAX_HTTP2_HEAD_BYTES: usize = MAX_HEAD_BYTES + 32 * MAX_HEADERS
 /// Bytes of bodies that an HTTP/2 client may send before they are read.
 pub(crate) const HTTP2_WINDOW_BYTES: u32 = 1 << 20;
 /// The memory of the small frames that an HTTP/2 client may send before they are read, at up to 256 bytes
-/// each; beyond it the connection is closed. A client that resumes a stream sends a frame for each of its
-/// watches.
-pub(crate) const HTTP2_SMALL_FRAMES_BYTES: usize = 3 << 20;
+/// each; beyond it the connection is closed. A client sends a frame for each lease that it renews, so a
+/// stream's whole window of them fits.
+pub(crate) const HTTP2_SMALL_FRAMES_BYTES: usize = 8 << 20;
 /// The interval of the pings on a gRPC connection, which is closed if one has no answer by the next.
 pub(crate) const GRPC_PING_INTERVAL: Duration = Duration::from_secs(60);
-/// The longest `grpc-timeout` that counts, unless the request timeout is longer. It outlasts an election, and
-/// a node that is cut off sends its clients elsewhere after it.
+/// The longest time for which a call of etcd's API waits for a leader's answer, unless the request timeout is
+/// longer. It outlasts an election.
 pub(crate) const MAX_ETCD_CALL_TIME: Duration = Duration::from_secs(10);
 /// The fewest bytes that an HTTP/2 client must read in [`WRITE_STALL_TIMEOUT`] of a response that is made as
 /// it is read: one frame.

@@ -11,6 +11,7 @@
 
 mod address_limits;
 mod admin;
+mod allowance;
 mod audit;
 mod backend;
 mod backlog;
@@ -74,7 +75,7 @@ pub async fn serve(
     stop: impl Future<Output = ()>,
 ) {
     let limits = ConnectionLimits { data: MAX_CONNECTIONS, reserved: RESERVED_CONNECTIONS, descriptors };
-    let app = app(ROUTES, consul::ROUTES, Arc::clone(&context.0));
-    let grpc = etcd::service(Arc::clone(&context.0));
+    let (grpc, json) = etcd::service(Arc::clone(&context.0));
+    let app = app(ROUTES, consul::ROUTES, json, Arc::clone(&context.0));
     accept::serve(limits, listener, tls, context, (app, grpc), stop).await;
 }

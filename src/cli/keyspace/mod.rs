@@ -83,9 +83,9 @@ enum KeyspaceCommand {
     },
     /// Fill a keyspace from a snapshot of etcd, with its keys and leases
     ///
-    /// The command checks the whole file first, and asks if the keyspace has keys. The keyspace serves no client
-    /// until the import is complete, and its revision then exceeds etcd's. To move back to etcd, run etcdctl
-    /// snapshot save.
+    /// The command checks the whole file first, and asks if the keyspace has keys. The keyspace serves no
+    /// client until the import is complete, and its revision then exceeds etcd's. To move back to etcd, run
+    /// etcdctl snapshot save.
     Import(Import),
     /// Show each keyspace's size, revision, load and shard
     ///
@@ -95,7 +95,8 @@ enum KeyspaceCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Change a keyspace's quota or automatic compaction, or raise its revision, and print the keyspace as JSON
+    /// Change a keyspace's quota or automatic compaction, or raise its revision, and print the keyspace as
+    /// JSON
     Update(KeyspaceSettings),
     /// Delete a keyspace with all its keys, and revoke its token
     ///

@@ -43,7 +43,8 @@ pub(super) fn of_scan() -> (Lane, Duration) {
     (Lane::Scan, LONE_WINDOW / *CPUS as u32)
 }
 
-/// Returns the bytes by which the state machine tells its own node the work of a write. They follow the reply.
+/// Returns the bytes by which the state machine tells its own node the work of a write. They follow the
+/// reply.
 pub(super) fn trailer(work_us: Option<u64>) -> (bool, [u8; 8]) {
     (work_us.is_some(), work_us.unwrap_or(0).to_be_bytes())
 }

@@ -9,6 +9,7 @@ use quoring_core::{
     shard::etcd::{self, Revision},
 };
 use quoring_etcd::ResponseHeader;
+use tokio::time::Instant;
 
 use super::{method::Method, share::Share, status::Status};
 use crate::http::{
@@ -20,6 +21,9 @@ use crate::http::{
 const DEFAULT_KEYSPACE: &str = "default";
 /// The term in every answer. A shard's own term begins anew after a merge, and clients expect none to fall.
 pub(super) const RAFT_TERM: u64 = 1;
+/// The version of etcd whose API is served. Kubernetes chooses its features by it, and kubeadm has a lowest
+/// one.
+pub(super) const ETCD_VERSION: &str = "3.5.30";
 
 pub(super) struct Call<'c> {
     pub(super) gateway: &'c Gateway,
@@ -31,8 +35,10 @@ pub(super) struct Call<'c> {
     /// Whether a change of `keyspace_certificates` may send the client to another keyspace.
     pub(super) follows_rules: bool,
     pub(super) node: NodeId,
-    /// The time for the work of a unary call, or for one step of a stream.
+    /// The time for one answer of the shard.
     pub(super) timeout: Duration,
+    /// When the client gives up, if it has said so.
+    pub(super) deadline: Option<Instant>,
     /// Whether a stream ends when its shard has no leader.
     pub(super) needs_leader: bool,
 }

@@ -2,19 +2,29 @@
 
 use bytes::Bytes;
 use h2::RecvStream;
+use tokio::time::timeout;
 
 use super::{
+    json::{self, Schema},
     share::{Memory, Part},
     status::Status,
 };
-use crate::http::limits::SMALL_BODY_BYTES;
+use crate::{
+    http::{
+        context::Gateway,
+        input::body::{ReceivedBody, read_whole},
+        limits::{LINGER_TIMEOUT, MAX_ETCD_CALL_TIME, SMALL_BODY_BYTES},
+        server::signals::ClientConnection,
+    },
+    runtime::memory,
+};
 
 /// The bytes before a message.
 pub(super) const PREFIX_BYTES: usize = 5;
 /// The largest request of a unary call, in bytes.
-const MAX_ETCD_REQUEST_BYTES: usize = 1_536 << 10;
+pub(super) const MAX_ETCD_REQUEST_BYTES: usize = 1_536 << 10;
 /// The largest request on a stream, in bytes. It has at most two keys, and needs no reservation.
-const MAX_ETCD_STREAM_REQUEST_BYTES: usize = 16 << 10;
+pub(super) const MAX_ETCD_STREAM_REQUEST_BYTES: usize = 16 << 10;
 
 /// Cuts bytes into messages, however they arrive.
 #[derive(Default)]
@@ -70,22 +80,65 @@ impl Framing {
     }
 }
 
+/// Where the requests of a call come from.
+pub(super) enum Source {
+    Grpc(RecvStream),
+    Json(axum::body::Body, &'static Schema),
+    /// The messages of a body in JSON, until they are taken.
+    Translated(Option<Bytes>),
+}
+
+impl Source {
+    /// Returns the inbox. A body in JSON is read first, and may take twice the bytes of its messages.
+    pub(super) async fn open(
+        &mut self,
+        gateway: &Gateway,
+        client: &ClientConnection,
+        most_bytes: usize,
+    ) -> Result<Inbox<'_>, Status> {
+        if let Self::Json(body, schema) = self {
+            let whole = read_whole(body, 2 * most_bytes as u64, MAX_ETCD_CALL_TIME, &gateway.body_memory);
+            let ReceivedBody { bytes, memory } = Box::pin(whole).await?;
+            client.signals.set_body_unread(false);
+            *self = Self::Translated(Some(memory::attach(json::frames(&bytes, schema)?, memory)));
+        }
+        Ok(Inbox { source: self, framing: Framing::default() })
+    }
+
+    /// Reads a request to its end. Some clients read a status only when they have sent everything.
+    pub(super) async fn discard(&mut self, gateway: &Gateway, client: &ClientConnection) {
+        if matches!(self, Self::Grpc(body) if !body.is_end_stream())
+            && let Some(_place) = gateway.http2_requests.take(client.addr.ip())
+        {
+            let rest = async { while matches!(self.next().await, Ok(Some(_))) {} };
+            let _ = Box::pin(timeout(LINGER_TIMEOUT, rest)).await;
+        }
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        match self {
+            Self::Grpc(body) => {
+                let Some(bytes) = body.data().await.transpose()? else { return Ok(None) };
+                body.flow_control().release_capacity(bytes.len())?;
+                Ok(Some(bytes))
+            }
+            Self::Translated(frames) => Ok(frames.take()),
+            Self::Json(..) => Ok(None),
+        }
+    }
+}
+
 /// The receiving side of a call.
 pub(super) struct Inbox<'c> {
-    body: &'c mut RecvStream,
+    source: &'c mut Source,
     framing: Framing,
 }
 
-impl<'c> Inbox<'c> {
-    pub(super) fn new(body: &'c mut RecvStream) -> Self {
-        Self { body, framing: Framing::default() }
-    }
-
+impl Inbox<'_> {
     /// Waits for more bytes. Returns false once the client has closed its side.
     async fn receive(&mut self) -> Result<bool, Status> {
-        match self.body.data().await.transpose()? {
+        match self.source.next().await? {
             Some(bytes) => {
-                self.body.flow_control().release_capacity(bytes.len())?;
                 self.framing.arrived = bytes;
                 Ok(true)
             }
@@ -124,8 +177,9 @@ impl<'c> Inbox<'c> {
         Ok((message.ok_or_else(not_one)?, memory))
     }
 
-    /// Reads a request to its end. Some clients read a status only when they have sent everything.
-    pub(super) async fn discard(mut self) {
-        while matches!(self.receive().await, Ok(true)) {}
+    /// Returns the small message that begins a call.
+    pub(super) async fn first(mut self) -> Result<Bytes, Status> {
+        let first = timeout(MAX_ETCD_CALL_TIME, self.next()).await.unwrap_or(Ok(None))?;
+        first.ok_or_else(|| Status::INVALID.because("this call takes exactly one message"))
     }
 }

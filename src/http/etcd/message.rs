@@ -11,6 +11,10 @@ use crate::cluster::router::etcd::Notice;
 
 /// The bytes that the skeleton of a message with one entry usually stays below.
 const USUAL_SKELETON_BYTES: usize = 256;
+/// The size at which a notice is divided for a client that allows it. gRPC's clients take 4 MiB by default.
+const FRAGMENT_BYTES: usize = 1_536 << 10;
+/// The most bytes that an entry takes beside its key and its value.
+const ENCODED_ENTRY_BYTES: usize = 64;
 
 /// An encoded message.
 #[derive(Default)]
@@ -18,7 +22,8 @@ pub(super) struct Message {
     /// All bytes but those of the values.
     pub(super) skeleton: Vec<u8>,
     pub(super) slots: Vec<Slot>,
-    value_bytes: usize,
+    /// The bytes that the values take on the wire.
+    pub(super) value_bytes: usize,
 }
 
 /// A value of a message.
@@ -41,6 +46,31 @@ impl Message {
         let mut message = Self::begin(header);
         message.outcome(outcome);
         message
+    }
+
+    /// Encodes the leader of an election.
+    pub(super) fn of_leader(header: &ResponseHeader, leader: &Entry) -> Self {
+        let mut message = Self::begin(header);
+        message.entries(2, std::slice::from_ref(leader));
+        message
+    }
+
+    /// Encodes the first events of a notice, and takes them out, unless all fit into one fragment.
+    pub(super) fn of_fragment(header: ResponseHeader, notice: &mut Notice) -> Option<Self> {
+        let &mut Notice::Events { id, ref mut events, wants_previous } = notice else { return None };
+        let size = |entry: &Entry| ENCODED_ENTRY_BYTES + entry.key.len() + entry.record.value_bytes as usize;
+        let mut bytes = 0;
+        let count = events.iter().position(|event| {
+            let is_first = bytes == 0;
+            bytes += size(&event.entry) + event.previous.as_ref().filter(|_| wants_previous).map_or(0, size);
+            bytes > FRAGMENT_BYTES && !is_first
+        })?;
+        let mut message = Self::of_notice(
+            header,
+            Notice::Events { id, events: events.drain(..count).collect(), wants_previous },
+        );
+        message.number(7, 1);
+        Some(message)
     }
 
     pub(super) fn of_notice(header: ResponseHeader, notice: Notice) -> Self {

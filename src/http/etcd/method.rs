@@ -17,10 +17,22 @@ pub(super) enum Method {
     Alarm,
     Defragment,
     MemberList,
+    Snapshot,
+    Authenticate,
+    AuthStatus,
+    Lock,
+    Unlock,
+    Campaign,
+    Proclaim,
+    Leader,
+    Observe,
+    Resign,
+    HealthCheck,
+    HealthWatch,
 }
 
 /// The path of each method, in the order of the variants.
-pub(super) const METHODS: [(Method, &str); 15] = [
+pub(super) const METHODS: [(Method, &str); 27] = [
     (Method::Range, "/etcdserverpb.KV/Range"),
     (Method::Txn, "/etcdserverpb.KV/Txn"),
     (Method::Put, "/etcdserverpb.KV/Put"),
@@ -36,6 +48,18 @@ pub(super) const METHODS: [(Method, &str); 15] = [
     (Method::Alarm, "/etcdserverpb.Maintenance/Alarm"),
     (Method::Defragment, "/etcdserverpb.Maintenance/Defragment"),
     (Method::MemberList, "/etcdserverpb.Cluster/MemberList"),
+    (Method::Snapshot, "/etcdserverpb.Maintenance/Snapshot"),
+    (Method::Authenticate, "/etcdserverpb.Auth/Authenticate"),
+    (Method::AuthStatus, "/etcdserverpb.Auth/AuthStatus"),
+    (Method::Lock, "/v3lockpb.Lock/Lock"),
+    (Method::Unlock, "/v3lockpb.Lock/Unlock"),
+    (Method::Campaign, "/v3electionpb.Election/Campaign"),
+    (Method::Proclaim, "/v3electionpb.Election/Proclaim"),
+    (Method::Leader, "/v3electionpb.Election/Leader"),
+    (Method::Observe, "/v3electionpb.Election/Observe"),
+    (Method::Resign, "/v3electionpb.Election/Resign"),
+    (Method::HealthCheck, "/grpc.health.v1.Health/Check"),
+    (Method::HealthWatch, "/grpc.health.v1.Health/Watch"),
 ];
 
 impl Method {
@@ -52,6 +76,11 @@ impl Method {
     }
 
     pub(super) fn is_stream(self) -> bool {
-        matches!(self, Self::Watch | Self::KeepAlive)
+        matches!(self, Self::Watch | Self::KeepAlive | Self::Observe | Self::Snapshot | Self::HealthWatch)
+    }
+
+    /// Returns whether its client decides how long it takes.
+    pub(super) fn waits(self) -> bool {
+        self.is_stream() || matches!(self, Self::Lock | Self::Campaign)
     }
 }

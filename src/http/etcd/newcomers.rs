@@ -42,7 +42,16 @@ pub(super) async fn admit(
     }
     let (gateway, share, deadline) = (gateway.clone(), share.clone(), Instant::now() + timeout);
     if !may_arise
-        || matches!(method, Method::Put | Method::Txn | Method::DeleteRange | Method::Grant | Method::Compact)
+        || matches!(
+            method,
+            Method::Put
+                | Method::Txn
+                | Method::DeleteRange
+                | Method::Grant
+                | Method::Compact
+                | Method::Lock
+                | Method::Campaign
+        )
     {
         return Box::pin(check(gateway, &share, may_arise, deadline)).await;
     }

@@ -2,30 +2,29 @@
 //! call fills one piece while h2 has another, so a client that does not read holds two pieces and one
 //! message.
 
-use std::{future::poll_fn, time::Duration};
+use std::time::Duration;
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use h2::{Reason, SendStream, server::SendResponse};
-use hyper::{
-    HeaderMap, Response,
-    header::{CONTENT_TYPE, HeaderValue},
-};
+use h2::Reason;
 use quoring_core::shard::etcd::{Answer, Question};
 use tokio::{
-    sync::{OwnedSemaphorePermit, oneshot},
-    time::{Instant, timeout},
+    sync::oneshot,
+    time::{Instant, sleep, timeout},
 };
 
 use super::{
-    inbox::PREFIX_BYTES,
     message::{Message, Slot},
     share::{Memory, Part, Share},
+    sink::Sink,
     status::Status,
 };
 use crate::{
     cluster::router::{Consistency, etcd::Notice},
     http::{
+        allowance::Permit,
         limits::{MAX_ETCD_CALL_TIME, WRITE_STALL_TIMEOUT},
+        quotas::account::Account,
         server::piece::Piece,
     },
 };
@@ -38,6 +37,9 @@ const FREE_STREAM_BYTES: usize = 8 << 10;
 const ANSWER_PIECE_BYTES: usize = 256 << 10;
 /// The same on a stream, of which a hundred may share a connection.
 const STREAM_PIECE_BYTES: usize = 32 << 10;
+/// The same on a stream in JSON. Clients parse each chunk by itself, so a message is one piece up to this
+/// size.
+const JSON_PIECE_BYTES: usize = 16 << 20;
 /// The time for a piece of an answer while other calls lack memory.
 const PRESSED_ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same on a stream, whose client loses nothing by resuming.
@@ -49,32 +51,18 @@ const MAX_BATCH_VALUES: usize = 4_096;
 /// The memory for sending a message, beside that of the message.
 pub(super) const SENDING_BYTES: usize = VALUE_BATCH_BYTES + 2 * ANSWER_PIECE_BYTES;
 
-/// Ends a call that has sent nothing.
-pub(super) fn refuse(respond: &mut SendResponse<Piece>, status: &Status) {
-    // This fails only if the client has left.
-    let _ = respond.send_response(head(status.to_headers()), true);
-}
-
-fn head(mut headers: HeaderMap) -> Response<()> {
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    let mut head = Response::new(());
-    *head.headers_mut() = headers;
-    head
-}
-
 /// The sending side of a call.
 pub(super) struct Outbox<'c> {
     share: &'c Share,
     is_stream: bool,
-    respond: SendResponse<Piece>,
-    sending: Option<SendStream<Piece>>,
+    pub(super) sink: Sink,
     piece: Vec<u8>,
     /// It is ready once h2 has let go of the last piece.
     released: Option<oneshot::Receiver<()>>,
     /// Whether no status can follow what has been sent.
     is_torn: bool,
     /// The call's place in its share.
-    pub(super) permit: Option<OwnedSemaphorePermit>,
+    pub(super) permit: Option<Permit>,
     /// The memory for the current message and for sending it.
     pub(super) memory: Option<Memory>,
     /// Whether a replica that does not lead may be asked for missing values.
@@ -82,10 +70,10 @@ pub(super) struct Outbox<'c> {
 }
 
 impl<'c> Outbox<'c> {
-    pub(super) fn new(share: &'c Share, is_stream: bool, respond: SendResponse<Piece>) -> Self {
-        let (sending, piece, released, is_torn, permit, memory) = Default::default();
+    pub(super) fn new(share: &'c Share, is_stream: bool, sink: Sink) -> Self {
+        let (piece, released, is_torn, permit, memory) = Default::default();
         let consistency = Consistency::Linearizable;
-        Self { share, is_stream, respond, sending, piece, released, is_torn, permit, memory, consistency }
+        Self { share, is_stream, sink, piece, released, is_torn, permit, memory, consistency }
     }
 
     fn part(&self) -> &'c Part {
@@ -93,70 +81,81 @@ impl<'c> Outbox<'c> {
     }
 
     fn piece_bytes(&self) -> usize {
-        if self.is_stream { STREAM_PIECE_BYTES } else { ANSWER_PIECE_BYTES }
+        match (self.is_stream, self.sink.is_json()) {
+            (false, _) => ANSWER_PIECE_BYTES,
+            (true, false) => STREAM_PIECE_BYTES,
+            (true, true) => JSON_PIECE_BYTES,
+        }
     }
 
-    /// Sends the head of the response, unless that has been done.
-    pub(super) fn open(&mut self) -> Result<&mut SendStream<Piece>, Status> {
-        let sending = match self.sending.take() {
-            Some(sending) => sending,
-            None => self.respond.send_response(head(HeaderMap::new()), false)?,
-        };
-        Ok(self.sending.insert(sending))
-    }
-
-    /// Waits until the client has reset the stream, or closed the connection.
-    pub(super) async fn client_gone(&mut self) {
-        let reset = poll_fn(|cx| match &mut self.sending {
-            Some(sending) => sending.poll_reset(cx),
-            None => self.respond.poll_reset(cx),
-        });
-        let _ = reset.await;
+    /// Returns a value as it is sent.
+    fn encode(&self, value: Option<Bytes>) -> Bytes {
+        let value = value.unwrap_or_default();
+        if self.sink.is_json() { BASE64_STANDARD.encode(value).into() } else { value }
     }
 
     /// Adds a message. Its end leaves with [`Self::flush`].
     pub(super) async fn add(&mut self, message: Message) -> Result<(), Status> {
-        let length = i32::try_from(message.length());
-        let length = length.map_err(|_| Status::EXCEEDED.because("the answer exceeds 2 GiB; set a limit"))?;
-        let ([a, b, c, d], bytes) = (length.to_be_bytes(), PREFIX_BYTES + message.length());
+        if self.sink.is_json() && !self.piece.is_empty() {
+            self.send_piece().await?;
+        }
+        let (prefix, message) = self.sink.encode(message, self.is_stream)?;
+        let prefix = prefix.as_slice().as_flattened();
+        let bytes = prefix.len() + message.length();
         let room = match self.memory {
             _ if !self.is_stream => FREE_ANSWER_BYTES,
             Some(_) => STREAM_PIECE_BYTES,
             None => FREE_STREAM_BYTES,
         };
         if self.piece.len() + bytes > room || message.slots.iter().any(|slot| slot.value.is_none()) {
-            return Box::pin(self.add_in_pieces([0, a, b, c, d], message)).await;
+            return Box::pin(self.add_in_pieces(prefix, message)).await;
         }
         if !self.is_stream {
             self.memory = None;
         }
         self.piece.reserve(bytes);
-        self.piece.extend_from_slice(&[0, a, b, c, d]);
+        self.piece.extend_from_slice(prefix);
         let mut from = 0;
-        for Slot { at, value, .. } in &message.slots {
-            self.piece.extend_from_slice(&message.skeleton[from..*at]);
-            self.piece.extend_from_slice(value.as_deref().unwrap_or_default());
-            from = *at;
+        for Slot { at, value, .. } in message.slots {
+            self.piece.extend_from_slice(&message.skeleton[from..at]);
+            self.piece.extend_from_slice(&self.encode(value));
+            from = at;
         }
         self.piece.extend_from_slice(&message.skeleton[from..]);
         Ok(())
     }
 
-    async fn add_in_pieces(
+    /// Adds a message of a stream, within its token's rate.
+    pub(super) async fn add_paced(
         &mut self,
-        prefix: [u8; PREFIX_BYTES],
-        mut message: Message,
+        message: Message,
+        account: Option<&Account>,
     ) -> Result<(), Status> {
+        let pause = account.map(|account| account.charge_stream(message.length()));
+        if let Some(pause) = pause.filter(|pause| !pause.is_zero()) {
+            sleep(pause).await;
+        }
+        // If a compaction has taken the values, the client learns of it when it resumes.
+        self.add(message).await.map_err(|status| match status.kind {
+            Some(_) => {
+                Status::UNAVAILABLE.because(format!("events could not be sent ({})", status.message()))
+            }
+            None => status,
+        })
+    }
+
+    async fn add_in_pieces(&mut self, prefix: &[u8], mut message: Message) -> Result<(), Status> {
         self.reserve(&message).await?;
-        let (mut from, mut left) = (0, PREFIX_BYTES + message.length());
-        self.write(&prefix, &mut left).await?;
+        let (mut from, mut left) = (0, prefix.len() + message.length());
+        self.write(prefix, &mut left).await?;
         for index in 0..message.slots.len() {
             if message.slots[index].value.is_none() {
                 fetch(self.share, &mut message.slots[index..], self.consistency).await?;
             }
             let slot = &mut message.slots[index];
             self.write(&message.skeleton[from..slot.at], &mut left).await?;
-            self.write(&slot.value.take().unwrap_or_default(), &mut left).await?;
+            let value = self.encode(slot.value.take());
+            self.write(&value, &mut left).await?;
             from = slot.at;
         }
         self.write(&message.skeleton[from..], &mut left).await
@@ -165,12 +164,9 @@ impl<'c> Outbox<'c> {
     async fn reserve(&mut self, message: &Message) -> Result<(), Status> {
         let missing: usize =
             message.slots.iter().filter(|slot| slot.value.is_none()).map(|slot| slot.length).sum();
-        let held = message.length() - missing + size_of_val(&message.slots[..]);
-        let pieces = if self.is_stream {
-            2 * STREAM_PIECE_BYTES
-        } else {
-            message.length().min(2 * ANSWER_PIECE_BYTES)
-        };
+        let present: usize = message.slots.iter().flat_map(|slot| &slot.value).map(Bytes::len).sum();
+        let held = message.skeleton.len() + present + size_of_val(&message.slots[..]);
+        let pieces = message.length().clamp(2 * STREAM_PIECE_BYTES, 2 * self.piece_bytes());
         self.hold(held + missing.min(VALUE_BATCH_BYTES) + pieces).await
     }
 
@@ -208,7 +204,11 @@ impl<'c> Outbox<'c> {
             }
             let room = self.piece_bytes() - self.piece.len();
             let (now, later) = bytes.split_at(bytes.len().min(room));
-            self.piece.reserve_exact(if self.is_stream { room } else { room.min(*left) });
+            self.piece.reserve_exact(if self.is_stream && !self.sink.is_json() {
+                room
+            } else {
+                room.min(*left)
+            });
             self.piece.extend_from_slice(now);
             (bytes, *left) = (later, *left - now.len());
         }
@@ -228,7 +228,7 @@ impl<'c> Outbox<'c> {
                 piece
             }
         };
-        Ok(self.open()?.send_data(piece, false)?)
+        self.sink.send(piece)
     }
 
     /// Sends all that was added, and releases its memory.
@@ -264,13 +264,11 @@ impl<'c> Outbox<'c> {
 
     /// Ends the call. What was added since the last flush is dropped.
     pub(super) async fn finish(&mut self, status: &Status) {
-        let Some(sending) = &mut self.sending else { return refuse(&mut self.respond, status) };
-        if !self.is_torn && sending.send_trailers(status.to_headers()).is_ok() && self.settle().await.is_ok()
-        {
+        if !self.is_torn && self.sink.end(status) && self.settle().await.is_ok() {
             return;
         }
         // Clients take the first reason for UNAVAILABLE, and resume. They would also repeat a write after it.
-        self.respond.send_reset(if self.is_stream { Reason::REFUSED_STREAM } else { Reason::INTERNAL_ERROR });
+        self.sink.reset(if self.is_stream { Reason::REFUSED_STREAM } else { Reason::INTERNAL_ERROR });
     }
 }
 
@@ -286,7 +284,7 @@ async fn fetch(share: &Share, slots: &mut [Slot], consistency: Consistency) -> R
             batch.push(slot);
         }
     }
-    let _turn = share.value_reads.wait(1, Instant::now() + WRITE_STALL_TIMEOUT).await?;
+    let _turn = share.reads.wait(1, Instant::now() + WRITE_STALL_TIMEOUT).await?;
     let question = Question::Values(batch.iter().map(|slot| slot.place).collect());
     let deadline = Instant::now() + MAX_ETCD_CALL_TIME;
     let read = |consistency| {

@@ -193,6 +193,7 @@ pub(super) fn order(message: Bytes) -> Result<Order, Status> {
         wants_reports: from.progress_notify,
         skips_puts: from.filters.contains(&0),
         skips_deletes: from.filters.contains(&1),
+        wants_fragments: from.fragment,
     }))
 }
 

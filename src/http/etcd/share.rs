@@ -3,6 +3,7 @@
 
 use std::{
     collections::BTreeMap,
+    ops::RangeInclusive,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
@@ -11,10 +12,7 @@ use std::{
 
 use metrics::{Counter, Gauge};
 use parking_lot::RwLock;
-use tokio::{
-    sync::{Mutex, MutexGuard, OwnedSemaphorePermit, Semaphore},
-    time::{Instant, sleep_until, timeout_at},
-};
+use tokio::{sync::Semaphore, time::Instant};
 
 use super::{
     method::{METHODS, Method},
@@ -22,45 +20,73 @@ use super::{
 };
 use crate::{
     cluster::router::{Router, etcd::Keyspace},
-    http::{context::Gateway, keyspace_tokens::TABLE_PREFIX, wait_limits::WaitLimits},
+    http::{
+        allowance::{Allowance, Permit, Pool},
+        context::Gateway,
+        keyspace_tokens::TABLE_PREFIX,
+        limits::MAX_WAITING,
+        wait_limits::WaitLimits,
+    },
     runtime::{
         memory::{
             MemoryBudget, Reservation,
-            budgets::{BODY_BUDGET, Budget, EVENT_BUDGET, RESPONSE_BUDGET},
+            budgets::{BODY_BUDGET, Budget, EVENT_BUDGET, RESPONSE_BUDGET, node_memory_bytes},
         },
         metrics::{ETCD_REQUESTS_TOTAL, ETCD_WATCHES},
-        rest::Rest,
     },
 };
 
 /// The keyspaces that use a node at once. Only as many get metrics of their own.
 const MAX_NODE_KEYSPACES: usize = 4_096;
-/// A keyspace's unary calls, until their answers have left.
-const MAX_KEYSPACE_CALLS: usize = 1_024;
-/// Its streams: a quarter of the node's waiters.
-const MAX_KEYSPACE_STREAMS: usize = 4_096;
-/// Its watches. One with long keys counts several times.
-const MAX_KEYSPACE_WATCHES: usize = 65_536;
-/// Its reads of ranges at the shard, and as many of history and of values.
-const MAX_KEYSPACE_WIDE_READS: usize = 2;
-/// Its streams that ask the shard for the revision at once.
-const MAX_KEYSPACE_ROUNDS: usize = 256;
-/// Its streams that have taken events, and wait for their memory.
-const MAX_UNRESERVED_NOTICES: usize = 32;
-/// Its writes at the shard, in bytes.
-const MAX_KEYSPACE_WRITE_BYTES: usize = 4 << 20;
+/// The unary calls of a node, until their answers have left: one for this much of its memory, within a range.
+const ETCD_CALLS: (u64, RangeInclusive<usize>) = (256 << 10, 2_048..=32_768);
+/// The same for its streams, and for the calls that wait for a lock.
+const ETCD_STREAMS: (u64, RangeInclusive<usize>) = (64 << 10, 5_120..=MAX_WAITING);
+/// The same for its watches. One with long keys counts several times.
+const ETCD_WATCH_UNITS: (u64, RangeInclusive<usize>) = (8 << 10, 81_920..=4 << 20);
+/// The same for the bytes of its writes that are at their shards.
+const ETCD_WRITE_BYTES: (u64, RangeInclusive<usize>) = (128, 5 << 20..=16 << 20);
 /// The least that a write counts for, in bytes.
 pub(super) const MIN_ETCD_WRITE_BYTES: usize = 8 << 10;
-/// The least that a write counts for, for each key that it touches.
-pub(super) const WRITTEN_KEY_BYTES: usize = 4 << 10;
-/// Its part of each memory budget, as a divisor.
-const KEYSPACE_MEMORY_DIVISOR: usize = 4;
+/// A node's reads that are at their shards.
+const MAX_ETCD_READS: usize = 1_024;
+/// Its streams that read history for themselves.
+const MAX_ETCD_BACKLOG_READS: usize = 16;
+/// Its streams that have taken events, and wait for their memory.
+const MAX_UNRESERVED_NOTICES: usize = 40;
+/// The snapshots that it sends at once. Each is of another keyspace.
+const MAX_ETCD_SNAPSHOTS: usize = 3;
 
 /// The shares of a node, by keyspace.
-#[derive(Default)]
 pub(super) struct Shares {
     by_name: RwLock<BTreeMap<String, Arc<Share>>>,
     made: AtomicUsize,
+    pools: [Arc<Pool>; 10],
+    snapshots: Arc<Semaphore>,
+}
+
+impl Default for Shares {
+    fn default() -> Self {
+        let by_memory = |(bytes_each, range): (u64, RangeInclusive<usize>)| {
+            ((node_memory_bytes() / bytes_each) as usize).clamp(*range.start(), *range.end())
+        };
+        // A quarter of each budget is only for small bodies.
+        let part = |budget: Budget| budget.bytes() / 4 * 3;
+        let pools = [
+            Pool::new(by_memory(ETCD_CALLS), "calls"),
+            Pool::new(by_memory(ETCD_STREAMS), "streams"),
+            Pool::new(by_memory(ETCD_WATCH_UNITS), "watches"),
+            Pool::new(by_memory(ETCD_WRITE_BYTES), "bytes of writes"),
+            Pool::new(MAX_ETCD_READS, "reads"),
+            Pool::new(MAX_ETCD_BACKLOG_READS, "reads of history"),
+            Pool::new(MAX_UNRESERVED_NOTICES, "streams that wait for memory"),
+            Pool::new(part(BODY_BUDGET), "bytes of requests"),
+            Pool::new(part(RESPONSE_BUDGET), "bytes of answers"),
+            Pool::new(part(EVENT_BUDGET), "bytes of events"),
+        ];
+        let snapshots = Arc::new(Semaphore::new(MAX_ETCD_SNAPSHOTS));
+        Self { by_name: RwLock::default(), made: AtomicUsize::new(0), pools, snapshots }
+    }
 }
 
 impl Shares {
@@ -75,8 +101,10 @@ impl Shares {
         if shares.len() >= MAX_NODE_KEYSPACES {
             return Err(Status::BUSY.because("too many keyspaces use this node"));
         }
-        let part = |budget: Budget, node: &MemoryBudget| Part {
-            own: Allowance::new(budget.bytes() / KEYSPACE_MEMORY_DIVISOR, "bytes of messages"),
+        let [calls, streams, watches, write_bytes, reads, backlog_reads, notices, bodies, responses, events] =
+            self.pools.each_ref().map(Pool::allowance);
+        let part = |own, node: &MemoryBudget| Part {
+            own,
             node: node.clone(),
             wait_limits: gateway.wait_limits.clone(),
             waiters: Arc::default(),
@@ -88,19 +116,17 @@ impl Shares {
                 origin: Origin::default(),
                 table: [TABLE_PREFIX, name].concat(),
                 cluster_id: xxhash_rust::xxh3::xxh3_64(format!("{cluster}/{name}").as_bytes()) | 1,
-                calls: Allowance::new(MAX_KEYSPACE_CALLS, "calls"),
-                streams: Allowance::new(MAX_KEYSPACE_STREAMS, "streams"),
-                watches: Allowance::new(MAX_KEYSPACE_WATCHES, "watches"),
-                wide_reads: Allowance::new(MAX_KEYSPACE_WIDE_READS, "reads of ranges"),
-                backlog_reads: Allowance::new(MAX_KEYSPACE_WIDE_READS, "reads of history"),
-                value_reads: Allowance::new(MAX_KEYSPACE_WIDE_READS, "reads of large values"),
-                rounds: Allowance::new(MAX_KEYSPACE_ROUNDS, "requests on streams"),
-                notices: Allowance::new(MAX_UNRESERVED_NOTICES, "streams that wait for memory"),
-                write_bytes: Allowance::new(MAX_KEYSPACE_WRITE_BYTES, "bytes of writes"),
-                next_wide_write: Mutex::new(Instant::now()),
-                bodies: part(BODY_BUDGET, &gateway.body_memory),
-                responses: part(RESPONSE_BUDGET, &gateway.response_memory),
-                events: part(EVENT_BUDGET, &gateway.event_memory),
+                calls,
+                streams,
+                watches,
+                write_bytes,
+                reads,
+                backlog_reads,
+                notices,
+                snapshots: [Arc::new(Semaphore::new(1)), self.snapshots.clone()],
+                bodies: part(bodies, &gateway.body_memory),
+                responses: part(responses, &gateway.response_memory),
+                events: part(events, &gateway.event_memory),
                 counters: Counters { keyspace: label.to_owned(), ..Counters::default() },
                 watch_gauge: metrics::gauge!(ETCD_WATCHES, "keyspace" => label.to_owned()),
             })
@@ -109,8 +135,8 @@ impl Shares {
     }
 }
 
-/// The three kinds of large reads have separate turns. A read of values holds memory while it waits for its
-/// turn, and the other two hold their turns while they wait for memory.
+/// A call waits for memory before it takes one of the `reads` or `write_bytes`, so no two wait for each
+/// other.
 pub(super) struct Share {
     pub(super) keyspace: Keyspace,
     pub(super) origin: Origin,
@@ -119,13 +145,12 @@ pub(super) struct Share {
     pub(super) calls: Allowance,
     pub(super) streams: Allowance,
     pub(super) watches: Allowance,
-    pub(super) wide_reads: Allowance,
+    pub(super) reads: Allowance,
     pub(super) backlog_reads: Allowance,
-    pub(super) value_reads: Allowance,
-    pub(super) rounds: Allowance,
     pub(super) notices: Allowance,
     pub(super) write_bytes: Allowance,
-    next_wide_write: Mutex<Instant>,
+    /// The keyspace's turn to send a snapshot, and the node's.
+    pub(super) snapshots: [Arc<Semaphore>; 2],
     pub(super) bodies: Part,
     pub(super) responses: Part,
     pub(super) events: Part,
@@ -137,19 +162,6 @@ impl Share {
     pub(super) fn name(&self) -> &str {
         &self.table[TABLE_PREFIX.len()..]
     }
-
-    /// Waits for the turn of a write whose size does not bound its work.
-    pub(super) async fn wide_write(&self, deadline: Instant) -> Result<WideWrite<'_>, Status> {
-        let turn = async {
-            let next = self.next_wide_write.lock().await;
-            if *next > Instant::now() {
-                sleep_until(*next).await;
-            }
-            WideWrite { next, began: Instant::now() }
-        };
-        let turn = Box::pin(timeout_at(deadline, turn)).await;
-        turn.map_err(|_| Status::BUSY.because("the keyspace has too many writes of ranges at this node"))
-    }
 }
 
 /// What a node has found out about the origin of a keyspace.
@@ -158,55 +170,6 @@ pub(super) struct Origin {
     pub(super) exists: AtomicBool,
     pub(super) is_reported: AtomicBool,
     pub(super) is_being_checked: AtomicBool,
-}
-
-/// The turn of a wide write.
-pub(super) struct WideWrite<'s> {
-    next: MutexGuard<'s, Instant>,
-    began: Instant,
-}
-
-impl Drop for WideWrite<'_> {
-    fn drop(&mut self) {
-        *self.next = Instant::now() + Rest::WideWrite.after(self.began.elapsed());
-    }
-}
-
-/// An amount that a keyspace may hold at once. A caller who needs more gets all of it.
-pub(super) struct Allowance {
-    free: Arc<Semaphore>,
-    most: usize,
-    what: &'static str,
-}
-
-impl Allowance {
-    fn new(most: usize, what: &'static str) -> Self {
-        Self { free: Arc::new(Semaphore::new(most)), most, what }
-    }
-
-    fn exceeded(&self) -> Status {
-        Status::BUSY.because(format!("a keyspace has at most {} {} at once at a node", self.most, self.what))
-    }
-
-    fn try_take(&self, amount: usize) -> Option<OwnedSemaphorePermit> {
-        self.free.clone().try_acquire_many_owned(amount.min(self.most) as u32).ok()
-    }
-
-    pub(super) fn take(&self, amount: usize) -> Result<OwnedSemaphorePermit, Status> {
-        self.try_take(amount).ok_or_else(|| self.exceeded())
-    }
-
-    pub(super) async fn wait(
-        &self,
-        amount: usize,
-        deadline: Instant,
-    ) -> Result<OwnedSemaphorePermit, Status> {
-        if let Some(permit) = self.try_take(amount) {
-            return Ok(permit);
-        }
-        let permit = self.free.clone().acquire_many_owned(amount.min(self.most) as u32);
-        Box::pin(timeout_at(deadline, permit)).await.ok().and_then(Result::ok).ok_or_else(|| self.exceeded())
-    }
 }
 
 /// A keyspace's part of one of the node's memory budgets.
@@ -223,12 +186,16 @@ impl Part {
         Ok(Memory { own: self.own.take(bytes)?, node: self.node.reserve(bytes)?, bytes })
     }
 
+    /// Takes memory that nobody waits for.
+    pub(super) fn try_take(&self, bytes: usize) -> Option<Memory> {
+        Some(Memory { own: self.own.try_take(bytes)?, node: self.node.reserve(bytes).ok()?, bytes })
+    }
+
     /// Waits for memory, while slow readers are cut off. The caller holds none of this part.
     pub(super) async fn wait(&self, bytes: usize, deadline: Instant) -> Result<Memory, Status> {
         let _waiter = self.waiters.clone();
         let own = self.own.wait(bytes, deadline).await?;
-        // A huge answer takes half of the node's budget. That keeps out a second one, but no usual answer.
-        let counted = bytes.min(self.own.most * KEYSPACE_MEMORY_DIVISOR / 2);
+        let counted = own.amount();
         if let Ok(node) = self.node.reserve(counted) {
             return Ok(Memory { own, node, bytes });
         }
@@ -243,7 +210,7 @@ impl Part {
 
 /// Memory of a [`Part`], released when dropped.
 pub(super) struct Memory {
-    own: OwnedSemaphorePermit,
+    own: Permit,
     node: Reservation,
     bytes: usize,
 }
@@ -256,7 +223,7 @@ impl Memory {
     pub(super) fn shrink_to(&mut self, bytes: usize) {
         self.bytes = self.bytes.min(bytes);
         self.node.shrink_to(bytes);
-        drop(self.own.split(self.own.num_permits().saturating_sub(bytes)));
+        self.own.shrink_to(bytes);
     }
 }
 
@@ -284,14 +251,15 @@ mod tests {
     #[tokio::test]
     async fn a_huge_answer_leaves_memory_for_a_neighbor() {
         let node = MemoryBudget::new(32 << 20, "responses", Gauge::noop());
+        let pool = Pool::new(24 << 20, "bytes");
         let [greedy, neighbor] = [(); 2].map(|()| Part {
-            own: Allowance::new(8 << 20, "bytes"),
+            own: pool.allowance(),
             node: node.clone(),
             wait_limits: WaitLimits::new(),
             waiters: Arc::default(),
         });
         let huge = greedy.wait(64 << 20, Instant::now()).await.ok();
         assert_eq!(huge.as_ref().map(Memory::bytes), Some(64 << 20));
-        assert!(greedy.take(1).is_err() && neighbor.take(3 << 20).is_ok());
+        assert!(greedy.take(4 << 20).is_err() && neighbor.take(3 << 20).is_ok());
     }
 }

@@ -33,10 +33,13 @@ pub(super) enum Code {
     OutOfRange,
     Unimplemented,
     Unavailable,
+    Unknown,
+    DeadlineExceeded,
+    Unauthenticated,
 }
 
 /// The number and the name of each code, in the order of the variants.
-pub(super) const CODES: [(&str, &str); 10] = [
+pub(super) const CODES: [(&str, &str); 13] = [
     ("0", "OK"),
     ("1", "CANCELLED"),
     ("3", "INVALID_ARGUMENT"),
@@ -47,6 +50,9 @@ pub(super) const CODES: [(&str, &str); 10] = [
     ("11", "OUT_OF_RANGE"),
     ("12", "UNIMPLEMENTED"),
     ("14", "UNAVAILABLE"),
+    ("2", "UNKNOWN"),
+    ("4", "DEADLINE_EXCEEDED"),
+    ("16", "UNAUTHENTICATED"),
 ];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,6 +93,23 @@ impl Status {
         exact(Code::PermissionDenied, Kind::Forbidden, "etcdserver: permission denied");
     pub(super) const TOO_LARGE: Self =
         exact(Code::InvalidArgument, Kind::TooLarge, "etcdserver: request is too large");
+    pub(super) const NOT_FOUND: Self = exact(Code::NotFound, Kind::NotFound, "");
+    pub(super) const LATE: Self = exact(Code::DeadlineExceeded, Kind::Refused, "context deadline exceeded");
+    /// The code of the errors of locks and elections.
+    pub(super) const FAILED: Self = exact(Code::Unknown, Kind::Refused, "");
+    /// A client goes on without a token.
+    pub(super) const NO_AUTH: Self =
+        exact(Code::FailedPrecondition, Kind::Refused, "etcdserver: authentication is not enabled");
+    pub(super) const WRONG_PASSWORD: Self = exact(
+        Code::InvalidArgument,
+        Kind::Unauthorized,
+        "etcdserver: authentication failed, invalid user ID or password",
+    );
+    /// A client logs in after this status and after the next one.
+    pub(super) const NO_TOKEN: Self =
+        exact(Code::InvalidArgument, Kind::Unauthorized, "etcdserver: user name is empty");
+    pub(super) const WRONG_TOKEN: Self =
+        exact(Code::Unauthenticated, Kind::Unauthorized, "etcdserver: invalid auth token");
     const FULL: Self =
         exact(Code::ResourceExhausted, Kind::OverQuota, "etcdserver: mvcc: database space exceeded");
 
@@ -97,6 +120,11 @@ impl Status {
     /// Returns the status of an answer that does not belong to its request.
     pub(super) fn unexpected() -> Self {
         Self::TIMED_OUT.because("the shard has sent an unexpected reply")
+    }
+
+    /// Returns whether the same request may succeed a little later.
+    pub(super) fn is_passing(&self) -> bool {
+        self.code == Code::Unavailable || self.kind == Some(Kind::Busy)
     }
 
     pub(super) fn message(&self) -> &str {
@@ -165,6 +193,7 @@ impl From<Problem> for Status {
             Kind::Unknown | Kind::Forgotten => Self::TIMED_OUT,
             Kind::DiskFull => Self::FULL,
             Kind::Invalid => Self::INVALID,
+            Kind::TooLarge => Self::TOO_LARGE,
             _ => Self::REFUSED,
         };
         Self { kind: Some(kind), cause: detail, ..status }

@@ -12,40 +12,34 @@ use quoring_core::{
     shard::etcd::{Answer, Change},
 };
 use quoring_etcd::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
-use tokio::{
-    sync::OwnedSemaphorePermit,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 
 use super::{
     call::Call,
+    elections,
     inbox::Inbox,
     message::Message,
     method::Method,
     outbox::{Outbox, SENDING_BYTES},
     requests,
     share::{MIN_ETCD_WRITE_BYTES, Share},
+    snapshot,
     status::Status,
+    waiter,
 };
 use crate::{
-    cluster::router::etcd::{Failure, HISTORY_PAGE_BYTES, Order, WatchSpec, Watches},
-    http::{
-        limits::WRITE_STALL_TIMEOUT,
-        routing::waiting::{Interruption, Waiting},
-        wait_limits::{self, WaitKind},
-    },
+    cluster::router::etcd::{Failure, HISTORY_PAGE_BYTES, Notice, Order, WatchSpec, Watches},
+    http::{allowance::Permit, limits::WRITE_STALL_TIMEOUT},
 };
 
 /// The watches of one stream.
-const MAX_STREAM_WATCHES: usize = 10_000;
+const MAX_STREAM_WATCHES: usize = 100_000;
 /// The bytes of its keys for which a watch counts once more.
 const WATCH_UNIT_BYTES: usize = 512;
 /// The requests that one round takes.
-const MAX_ROUND_REQUESTS: usize = 128;
+const MAX_ROUND_REQUESTS: usize = 512;
 /// The interval of the reports that `progress_notify` asks for.
 const PROGRESS_NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval at which a silent stream looks whether its token has expired.
-const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause after a round has failed.
 const ROUND_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The memory for a page of history while it is read. Its last revision may have several large values.
@@ -53,33 +47,17 @@ const BACKLOG_ROOM_BYTES: usize = 8 * HISTORY_PAGE_BYTES;
 
 /// Serves a stream until its client leaves, or it has to end.
 pub(super) async fn serve(call: &Call<'_>, inbox: Inbox<'_>, outbox: &mut Outbox<'_>) -> Result<(), Status> {
-    outbox.permit = Some(call.share.streams.take(1)?);
-    let signals = call.client.signals.of_stream(None);
-    let mut waiting = Waiting::enter(call.gateway, &call.caller, signals, WaitKind::Stream)?;
-    let right = if call.method == Method::Watch { DataRight::Read } else { DataRight::Write };
-    call.authorize(right)?;
-    outbox.open()?;
-    let interrupted = async {
-        loop {
-            let interruption = tokio::select! {
-                interruption = waiting.interrupted() => interruption,
-                () = sleep(TOKEN_CHECK_INTERVAL), if call.caller.token().is_some() => Interruption::NewMap,
-            };
-            match interruption {
-                Interruption::NewMap => drop(call.authorize(right)?),
-                Interruption::Stopping => return Err(Status::UNAVAILABLE.because("this node is stopping")),
-                Interruption::Displaced => return Err(Status::from(wait_limits::displaced())),
-                Interruption::Gone => return Err(Status::GONE),
-            }
-        }
-    };
+    let right = if call.method == Method::KeepAlive { DataRight::Write } else { DataRight::Read };
+    let interrupted = waiter::enter(call, right, outbox)?;
     let work = match call.method {
         Method::Watch => watch(call, inbox, outbox).boxed(),
+        Method::Observe => elections::observe(call, inbox, outbox).boxed(),
+        Method::Snapshot => snapshot::send(call, inbox, outbox).boxed(),
         _ => keep_alive(call, inbox, outbox).boxed(),
     };
     tokio::select! {
         biased;
-        ended = interrupted => ended,
+        status = interrupted => Err(status),
         ended = work => ended,
     }
 }
@@ -153,7 +131,7 @@ async fn watch(call: &Call<'_>, mut inbox: Inbox<'_>, outbox: &mut Outbox<'_>) -
                 is_open = matches!(request, Ok(Some(_)));
                 request?
             }
-            () = outbox.client_gone(), if !listens => return Err(Status::GONE),
+            () = outbox.sink.client_gone(), if !listens => return Err(Status::GONE),
             () = watches.ready() => None,
         };
         if let Some(first) = request {
@@ -198,7 +176,7 @@ async fn begin_round(
         _turn = Some(share.backlog_reads.wait(1, deadline).await?);
         outbox.memory = Some(share.events.wait(BACKLOG_ROOM_BYTES + SENDING_BYTES, deadline).await?);
     } else if watches.counts().1 > 0 {
-        _turn = Some(share.rounds.wait(1, Instant::now() + WRITE_STALL_TIMEOUT).await?);
+        _turn = Some(share.reads.wait(1, Instant::now() + WRITE_STALL_TIMEOUT).await?);
     }
     let begun = watches.begin_round(Instant::now() + call.timeout).await;
     if let Some(memory) = &mut outbox.memory {
@@ -213,7 +191,7 @@ async fn send_notices(call: &Call<'_>, watches: &mut Watches, outbox: &mut Outbo
         // A stream with memory takes no turn, because those with a turn may be waiting for that memory.
         let turn =
             if outbox.memory.is_none() { Some(call.share.notices.wait(1, deadline).await?) } else { None };
-        let Some((revision, notice)) = watches.take() else { break };
+        let Some((revision, mut notice)) = watches.take() else { break };
         // Most streams have no event in most rounds.
         if std::mem::take(&mut is_first) {
             account = call.authorize(DataRight::Read)?;
@@ -221,19 +199,11 @@ async fn send_notices(call: &Call<'_>, watches: &mut Watches, outbox: &mut Outbo
         let backlog_bytes = watches.backlog_bytes();
         outbox.prepare(&notice, backlog_bytes).await?;
         drop(turn);
-        let message = Message::of_notice(call.header(revision), notice);
-        let pause = account.as_ref().map(|account| account.charge_stream(message.length()));
-        if let Some(pause) = pause.filter(|pause| !pause.is_zero()) {
-            sleep(pause).await;
+        let is_divided = matches!(notice, Notice::Events { id, .. } if watches.wants_fragments(id));
+        while is_divided && let Some(fragment) = Message::of_fragment(call.header(revision), &mut notice) {
+            outbox.add_paced(fragment, account.as_deref()).await?;
         }
-        // If a compaction has taken the values, the client learns of it when it resumes.
-        let unsent = |status: Status| match status.kind {
-            Some(_) => {
-                Status::UNAVAILABLE.because(format!("events could not be sent ({})", status.message()))
-            }
-            None => status,
-        };
-        outbox.add(message).await.map_err(unsent)?;
+        outbox.add_paced(Message::of_notice(call.header(revision), notice), account.as_deref()).await?;
     }
     outbox.flush().await
 }
@@ -243,7 +213,7 @@ struct Tally<'c> {
     share: &'c Share,
     count: usize,
     units_each: usize,
-    units: OwnedSemaphorePermit,
+    units: Permit,
 }
 
 impl Tally<'_> {
@@ -252,7 +222,7 @@ impl Tally<'_> {
             return Err(Status::BUSY.because(format!("a stream has at most {MAX_STREAM_WATCHES} watches")));
         }
         let units_each = self.units_each.max(1 + (span.key.len() + span.end.len()) / WATCH_UNIT_BYTES);
-        self.units.merge(self.share.watches.take((self.count + 1) * units_each - self.units.num_permits())?);
+        self.units.merge(self.share.watches.take((self.count + 1) * units_each - self.units.amount())?);
         self.units_each = units_each;
         self.set(self.count + 1);
         Ok(())
@@ -261,7 +231,7 @@ impl Tally<'_> {
     fn set(&mut self, count: usize) {
         if count != self.count {
             self.share.watch_gauge.increment(count as f64 - self.count as f64);
-            drop(self.units.split(self.units.num_permits().saturating_sub(count * self.units_each)));
+            self.units.shrink_to(count * self.units_each);
             self.count = count;
         }
     }

@@ -1,39 +1,28 @@
 //! The calls with one request and one answer.
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use hyper::StatusCode;
 use prost::Message as _;
-use quoring_api::command::MAX_READ_BYTES;
 use quoring_core::{
     auth::DataRight,
-    shard::etcd::{self, Answer, Change, Op, Outcome, Question, Refusal, Txn, TxnOutcome},
+    shard::etcd::{self, Answer, Change, Outcome, Question},
 };
 use quoring_etcd as wire;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
-    call::{Call, RAFT_TERM},
+    asker::{Ask, Asker},
+    call::{Call, ETCD_VERSION, RAFT_TERM},
+    elections,
     inbox::Inbox,
     message::Message,
     method::Method,
-    outbox::{FREE_ANSWER_BYTES, Outbox, SENDING_BYTES},
+    outbox::Outbox,
     requests,
-    share::{MIN_ETCD_WRITE_BYTES, WRITTEN_KEY_BYTES},
     status::Status,
 };
-use crate::{
-    cluster::router::{Consistency, etcd::Failure},
-    http::{
-        audit::record::Subject,
-        limits::{BACKEND_GRACE, MAX_ETCD_CALL_TIME},
-        server::signals::Security,
-    },
-};
-
-/// The version of etcd whose API is served. Kubernetes trusts progress reports from this version on.
-const ETCD_VERSION: &str = "3.5.13";
-/// The first room for the answer to a range. A usual page of Kubernetes fits with its values.
-const WIDE_ROOM_BYTES: usize = 2 << 20;
+use crate::http::{audit::record::Subject, limits::MAX_ETCD_CALL_TIME, server::signals::Security};
 
 /// Serves a call, up to its status.
 pub(super) async fn serve(call: &Call<'_>, inbox: Inbox<'_>, outbox: &mut Outbox<'_>) -> Result<(), Status> {
@@ -46,23 +35,30 @@ pub(super) async fn serve(call: &Call<'_>, inbox: Inbox<'_>, outbox: &mut Outbox
     // Even a put can return a value, so every call needs this permission.
     let account = call.authorize(DataRight::Read)?;
     account.iter().for_each(|account| account.charge(request.len()));
-    let (deadline, request_bytes) = (Instant::now() + call.timeout, request.len());
-    let mut unary = Unary { call, deadline, request_bytes, keys: 0, is_change: false, outbox: &mut *outbox };
-    let answer = async {
-        match call.method {
-            Method::Range | Method::Put | Method::DeleteRange | Method::Txn => {
-                let (txn, consistency) = requests::transaction(call.method, request)?;
-                unary.outbox.consistency = consistency;
-                unary.transact(txn, consistency).await
-            }
-            _ => Box::pin(unary.answer(request)).await,
+    let mut asker = Asker { request_bytes: request.len(), ..Asker::new(call, outbox) };
+    let message = match call.method {
+        Method::Range | Method::Put | Method::DeleteRange | Method::Txn => {
+            let (txn, consistency) = requests::transaction(call.method, request)?;
+            asker.outbox.consistency = consistency;
+            let (revision, mut done) = asker.transact(txn, consistency).await?;
+            let outcome = match call.method {
+                Method::Txn => Outcome::Txn(done),
+                _ => done.outcomes.pop().ok_or_else(Status::unexpected)?.1,
+            };
+            Message::of_outcome(&call.header(revision), &outcome)
         }
+        Method::Lock
+        | Method::Unlock
+        | Method::Campaign
+        | Method::Proclaim
+        | Method::Resign
+        | Method::Leader => elections::answer(&mut asker, request).boxed().await?,
+        _ => asker.answer(request).boxed().await?,
     };
-    let message = timeout_at(deadline + BACKEND_GRACE, answer).await.map_err(|_| Status::TIMED_OUT)??;
     drop(body_memory);
     call.audit.finish(StatusCode::OK).await;
     account.iter().for_each(|account| account.charge(message.length()));
-    let is_change = unary.is_change;
+    let is_change = asker.is_change;
     match outbox.add(message).await {
         // Any other status would say that nothing has changed.
         Err(status) if is_change => Err(Status::TIMED_OUT.because(status.cause)),
@@ -71,95 +67,7 @@ pub(super) async fn serve(call: &Call<'_>, inbox: Inbox<'_>, outbox: &mut Outbox
     }
 }
 
-/// What a call asks of its shard.
-#[derive(Clone)]
-enum Ask {
-    Txn(Txn, Consistency),
-    Write(Change),
-    Read(Question),
-}
-
-struct Unary<'c, 'o> {
-    call: &'c Call<'c>,
-    deadline: Instant,
-    request_bytes: usize,
-    /// The number of keys that a write may touch.
-    keys: usize,
-    is_change: bool,
-    outbox: &'c mut Outbox<'o>,
-}
-
-impl Unary<'_, '_> {
-    /// Waits for the keyspace's turn, and asks the shard with more and more room until the answer fits.
-    async fn ask(&mut self, ask: &Ask, is_wide: bool) -> Result<Answer, Status> {
-        let (share, deadline) = (&self.call.share, self.deadline);
-        let (mut _wide_write, mut _turn, mut room) = (None, None, FREE_ANSWER_BYTES);
-        // A write that began just before its deadline would have an unknown outcome.
-        let last_turn = deadline - self.call.timeout / 4;
-        if self.is_change {
-            if is_wide {
-                _wide_write = Some(share.wide_write(last_turn).await?);
-            }
-            let weight = self.request_bytes.max(self.keys * WRITTEN_KEY_BYTES).max(MIN_ETCD_WRITE_BYTES);
-            _turn = Some(share.write_bytes.wait(weight, last_turn).await?);
-        } else if is_wide {
-            // A client that gives up and asks again must not queue behind its own dead calls.
-            (_turn, room) = tokio::select! {
-                biased;
-                () = self.outbox.client_gone() => return Err(Status::GONE),
-                turn = share.wide_reads.wait(1, last_turn) => (Some(turn?), WIDE_ROOM_BYTES),
-            };
-        }
-        let Ok(_permit) = self.call.gateway.requests.try_acquire() else {
-            return Err(Status::BUSY.because("too many data requests are in flight at this node"));
-        };
-        loop {
-            if room > FREE_ANSWER_BYTES {
-                self.outbox.memory = None;
-                self.outbox.memory = Some(share.responses.wait(room + SENDING_BYTES, last_turn).await?);
-            }
-            let answer = match ask.clone() {
-                Ask::Txn(txn, consistency) => share.keyspace.transact(txn, room, consistency, deadline).await,
-                Ask::Write(change) => share.keyspace.write(change, room, deadline).await,
-                Ask::Read(question) => {
-                    share.keyspace.read(question, room, Consistency::Linearizable, deadline).await
-                }
-            };
-            if room == MAX_READ_BYTES || !matches!(answer, Err(Failure::Refused(Refusal::NeedsRoom))) {
-                return Ok(answer?);
-            }
-            room = (4 * room).clamp(WIDE_ROOM_BYTES, MAX_READ_BYTES);
-        }
-    }
-
-    /// Checks that the caller may change the keyspace, and tells the audit log.
-    async fn announce(&mut self) -> Result<(), Status> {
-        self.call.authorize(DataRight::Write)?;
-        self.is_change = true;
-        Ok(self.call.audit.announce(self.deadline).await?)
-    }
-
-    async fn transact(&mut self, txn: Txn, consistency: Consistency) -> Result<Message, Status> {
-        let call = self.call;
-        if txn.writes() {
-            self.keys = keys_of(&txn);
-            audit(call, &txn, None);
-            self.announce().await?;
-        }
-        let (is_wide, ask) = (txn.is_wide(), Ask::Txn(txn, consistency));
-        let Answer::Txn(revision, mut done) = self.ask(&ask, is_wide).await? else {
-            return Err(Status::unexpected());
-        };
-        if let (Ask::Txn(txn, _), true) = (&ask, self.is_change) {
-            audit(call, txn, Some(&done));
-        }
-        let outcome = match call.method {
-            Method::Txn => Outcome::Txn(done),
-            _ => done.outcomes.pop().ok_or_else(Status::unexpected)?.1,
-        };
-        Ok(Message::of_outcome(&call.header(revision), &outcome))
-    }
-
+impl Asker<'_, '_> {
     /// Answers a call that names no key.
     async fn answer(&mut self, request: Bytes) -> Result<Message, Status> {
         let (call, mut lease, mut is_wide, mut sweeps) = (self.call, 0, false, false);
@@ -212,22 +120,20 @@ impl Unary<'_, '_> {
             }]);
             self.announce().await?;
         }
-        if call.method == Method::Revoke {
-            match self.few_keys(lease).await? {
-                Some(keys) => self.keys = keys,
-                None => is_wide = true,
-            }
-        }
         let answer = self.ask(&ask, is_wide).await?;
         if let Answer::Status(status) = &answer {
             status.phase.admit()?;
         }
         if sweeps {
             // The shard's leader sweeps whatever is left.
-            let _ = Box::pin(timeout_at(self.deadline - call.timeout / 4, self.sweep())).await;
+            let _ = Box::pin(timeout(call.timeout / 2, self.sweep())).await;
         }
         Ok(match (call.method, answer) {
             (Method::Status, Answer::Status(status)) => describe(call, &status)?,
+            (Method::AuthStatus, Answer::Status(status)) => {
+                let (header, enabled) = (header(status.revision), call.caller.token().is_some());
+                Message::plain(&wire::internal::AuthStatusResponse { header, enabled, auth_revision: 1 })
+            }
             // The answers to a compaction, a revocation and a defragmentation have the same single field.
             (_, Answer::Done(revision) | Answer::Status(etcd::Status { revision, .. })) => {
                 Message::plain(&wire::CompactionResponse { header: header(revision) })
@@ -254,71 +160,12 @@ impl Unary<'_, '_> {
         })
     }
 
-    /// Returns the number of a lease's keys, unless they are many.
-    async fn few_keys(&self, id: i64) -> Result<Option<usize>, Status> {
-        /// A lease whose time is over shows no keys, but may still have a few.
-        const UNSEEN_KEYS: usize = 16;
-        let (keyspace, question) = (&self.call.share.keyspace, Question::Lease { id, wants_keys: true });
-        match keyspace.read(question, FREE_ANSWER_BYTES, Consistency::Linearizable, self.deadline).await {
-            Ok(Answer::Lease(_, Some(lease))) => Ok(Some(lease.keys.len())),
-            Ok(_) => Ok(Some(UNSEEN_KEYS)),
-            Err(Failure::Refused(Refusal::NeedsRoom)) => Ok(None),
-            Err(failure) => Err(failure.into()),
-        }
-    }
-
     /// Removes the compacted history.
-    async fn sweep(&self) -> Result<(), Status> {
-        loop {
-            let _turn = self.call.share.wide_write(self.deadline).await?;
-            if !self.call.share.keyspace.sweep(self.deadline).await? {
-                return Ok(());
-            }
+    async fn sweep(&mut self) -> Result<(), Status> {
+        while matches!(self.ask(&Ask::Write(Change::Sweep), false).await?, Answer::Status(it) if it.is_sweeping)
+        {
         }
-    }
-}
-
-/// Counts the comparisons and the operations of a transaction's longest path.
-fn keys_of(txn: &Txn) -> usize {
-    let of_op = |op: &Op| if let Op::Txn(inner) = op { keys_of(inner) } else { 1 };
-    let of_branch = |ops: &[Op]| ops.iter().map(of_op).sum::<usize>();
-    txn.compare.len() + of_branch(&txn.success).max(of_branch(&txn.failure))
-}
-
-/// Gives the audit log the writes of a transaction, or, once it is done, which of them have run.
-fn audit(call: &Call<'_>, txn: &Txn, done: Option<&TxnOutcome>) {
-    if call.gateway.audit.is_none() {
-        return;
-    }
-    let mut writes = Vec::new();
-    list_writes(&call.share.table, txn, done, &mut writes);
-    match done {
-        None => call.audit.set_subjects(writes.into_iter().map(|(subject, _)| subject)),
-        Some(_) => call.audit.set_statuses(writes.into_iter().map(|(_, status)| status)),
-    }
-}
-
-fn list_writes(table: &str, txn: &Txn, done: Option<&TxnOutcome>, writes: &mut Vec<(Subject, StatusCode)>) {
-    let text =
-        |key: &[u8]| str::from_utf8(key).map_or_else(|_| key.escape_ascii().to_string(), str::to_owned);
-    for (ops, succeeded) in [(&txn.success, true), (&txn.failure, false)] {
-        let done = done.filter(|done| done.succeeded == succeeded);
-        let status = if done.is_some() { StatusCode::OK } else { StatusCode::PRECONDITION_FAILED };
-        let write = |op, key: &[u8], end: &[u8]| {
-            let (table, target) = (Some(table.to_owned()), (!end.is_empty()).then(|| text(end)));
-            (Subject { op: Some(op), table, row: Some(text(key)), column: None, target }, status)
-        };
-        for (index, op) in ops.iter().enumerate() {
-            match (op, done.and_then(|done| done.outcomes.get(index))) {
-                (Op::Put(put), _) => writes.push(write("put", &put.key, &[])),
-                (Op::Delete { span, .. }, _) => writes.push(write("delete", &span.key, &span.end)),
-                (Op::Txn(inner), Some((_, Outcome::Txn(done)))) => {
-                    list_writes(table, inner, Some(done), writes)
-                }
-                (Op::Txn(inner), _) => list_writes(table, inner, None, writes),
-                _ => {}
-            }
-        }
+        Ok(())
     }
 }
 

@@ -10,7 +10,7 @@ use axum::{
 };
 
 use super::{
-    dialect::{CONSUL_PATHS, Dialect},
+    dialect::{CONSUL_PATHS, Dialect, EtcdJson},
     route::{Route, RouteMatch, Verb},
     service::Service,
 };
@@ -18,10 +18,15 @@ use crate::http::{context::Gateway, server::signals::ClientConnection};
 
 /// Creates the app for the routes of our API and of Consul's. Each request brings its [`ClientConnection`] as
 /// an extension.
-pub(crate) fn app(native: &'static [Route], consul: &'static [Route], gateway: Arc<Gateway>) -> Router {
+pub(crate) fn app(
+    native: &'static [Route],
+    consul: &'static [Route],
+    etcd: EtcdJson,
+    gateway: Arc<Gateway>,
+) -> Router {
     let mut app = Router::new();
     for (routes, dialect) in [(native, Dialect::Native), (consul, Dialect::Consul)] {
-        let service = Arc::new(Service::new(routes, dialect, Arc::clone(&gateway)));
+        let service = Arc::new(Service::new(routes, dialect, etcd.clone(), Arc::clone(&gateway)));
         let serve = |route_match| {
             let service = Arc::clone(&service);
             move |Extension(client): Extension<ClientConnection>, request: Request| {

@@ -1,11 +1,12 @@
-//! The two APIs of a node, and the one place where Consul's differs from ours in what all routes share:
+//! The APIs of a node, and the one place where Consul's differs from ours in what all routes share:
 //! the header of the token, the guard, and the form of errors.
 //!
 //! A problem keeps its own status until the metrics and the audit log have seen it.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use hyper::{
     HeaderMap, StatusCode,
     header::{
@@ -20,10 +21,21 @@ use crate::http::{
     error::{Kind, Problem},
     input::params::Params,
     limits::{CONSUL_DISCARD_TIMEOUT, DISCARD_TIMEOUT, MAX_CONSUL_DISCARDED_BYTES, MAX_DISCARDED_BYTES},
+    server::signals::ClientConnection,
 };
 
 /// All paths of Consul's API, as axum reads them. The last one comes from an address that ends with a slash.
 pub(super) const CONSUL_PATHS: [&str; 3] = ["/v1/", "/v1/{*rest}", "//v1/{*rest}"];
+
+/// The paths of etcd that need no token, and show nothing of any keyspace.
+pub(crate) const ETCD_PROBES: [&str; 3] = ["/version", "/health", "/livez"];
+
+/// The beginnings of the paths of etcd's calls in JSON.
+pub(crate) const ETCD_JSON_PATHS: [&str; 2] = ["/v3/", "/v3beta/"];
+
+/// Serves both, once their heads have been checked. They have the limits, audit and metrics of gRPC calls.
+pub(crate) type EtcdJson =
+    Arc<dyn Fn(ClientConnection, axum::extract::Request) -> BoxFuture<'static, Response> + Send + Sync>;
 
 /// The parameters that a request to Consul's API must not have, because it would not get what they ask for.
 const REFUSED_PARAMS: [(&str, &str); 6] = [

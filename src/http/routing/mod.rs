@@ -5,7 +5,7 @@ pub(super) mod app;
 mod audited;
 mod cluster_id;
 mod cors;
-mod dialect;
+pub(super) mod dialect;
 pub(crate) mod event_stream;
 pub(super) mod explain;
 pub(super) mod metrics;

@@ -20,7 +20,7 @@ use tokio::{
 
 use super::{
     access, audited, cluster_id, cors,
-    dialect::{self, Dialect},
+    dialect::{self, Dialect, ETCD_JSON_PATHS, ETCD_PROBES, EtcdJson},
     event_stream,
     explain::{self, Needed},
     metrics::RequestMetrics,
@@ -66,14 +66,14 @@ use crate::{
 
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
-/// The beginnings of the paths of etcd's gRPC services and of its JSON gateway.
-const ETCD_PATHS: [&str; 6] =
-    ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/v3/", "/v3beta/", "/v3alpha/"];
+/// The beginnings of the paths of etcd's gRPC services, and of its oldest JSON calls.
+const ETCD_PATHS: [&str; 4] = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb.", "/v3alpha/"];
 
 /// Serves the requests of all connections.
 pub(crate) struct Service {
     routes: &'static [Route],
     dialect: Dialect,
+    etcd: EtcdJson,
     gateway: Arc<Gateway>,
     metrics: RequestMetrics,
     waits: WaitEstimator,
@@ -91,10 +91,16 @@ struct Left {
 }
 
 impl Service {
-    pub(super) fn new(routes: &'static [Route], dialect: Dialect, gateway: Arc<Gateway>) -> Self {
+    pub(super) fn new(
+        routes: &'static [Route],
+        dialect: Dialect,
+        etcd: EtcdJson,
+        gateway: Arc<Gateway>,
+    ) -> Self {
         Self {
             routes,
             dialect,
+            etcd,
             gateway,
             metrics: RequestMetrics::new(routes),
             waits: WaitEstimator::new(routes),
@@ -134,9 +140,14 @@ impl Service {
             return response;
         }
         let began = Instant::now();
-        let in_flight = self.metrics.begin();
-        let (route_match, mut response) =
-            self.respond(&client, route_match, admitted, request, &mut observation).await;
+        let path = request.uri().path();
+        let is_of_etcd = matches!((route_match, &admitted), (RouteMatch::NotFound, Ok(_)))
+            && (ETCD_PROBES.contains(&path) || ETCD_JSON_PATHS.iter().any(|start| path.starts_with(start)));
+        let in_flight = (!is_of_etcd).then(|| self.metrics.begin());
+        let (route_match, mut response) = match is_of_etcd {
+            true => (route_match, trace::opaque(Phase::Handle, (self.etcd)(client.clone(), request)).await),
+            false => self.respond(&client, route_match, admitted, request, &mut observation).await,
+        };
         observation.finish(&mut response);
         if client.signals.is_shutting_down() || client.signals.is_last_request() {
             // Bytes that the client has sent ahead must not reset the connection before it has this response.
@@ -150,12 +161,13 @@ impl Service {
         } else if keeps_alive && !response.headers().contains_key(CONNECTION) {
             response.headers_mut().insert(KEEP_ALIVE, client.keep_alive);
         }
-        drop(in_flight);
-        self.metrics.end(
-            route_match,
-            response.status(),
-            began.elapsed().saturating_sub(client.signals.waited()),
-        );
+        if in_flight.map(drop).is_some() {
+            self.metrics.end(
+                route_match,
+                response.status(),
+                began.elapsed().saturating_sub(client.signals.waited()),
+            );
+        }
         if self.dialect == Dialect::Consul {
             dialect::translate(&mut response);
         }
@@ -182,6 +194,10 @@ impl Service {
         }
         let scheme = if client.security == Security::Tls { &Scheme::HTTPS } else { &Scheme::HTTP };
         let host = head::check(request, scheme, &client.signals)?;
+        // An installer asks these under the names that it gives to gRPC. A page cannot rebind its name to a
+        // node with TLS, whose certificate lacks that name.
+        let host =
+            host.filter(|_| client.security != Security::Tls || !ETCD_PROBES.contains(&request.uri().path()));
         let has_files = |route: &Route| route.about == About::ConsoleFile;
         let is_console_file = match self.route(route_match) {
             Some(route) => has_files(route),
@@ -463,7 +479,7 @@ impl Service {
             RouteMatch::NotFound if ETCD_PATHS.iter().any(|path| parts.uri.path().starts_with(path)) => {
                 Err(Problem::new(
                     Kind::NotImplemented,
-                    "Quoring serves etcd's API only by gRPC, and has no JSON gateway; use etcdctl or a gRPC client",
+                    "Quoring serves etcd's API by gRPC over HTTP/2, and in JSON under /v3/",
                 ))
             }
             RouteMatch::NotFound if has_empty_name(self.routes, parts.uri.path()) => {

@@ -2,13 +2,15 @@
 //! reads.
 
 use bytes::{Buf, Bytes};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
+
+use crate::http::allowance::Permit;
 
 /// Bytes of a response, and what is dropped with them.
 pub(crate) struct Piece {
     bytes: Bytes,
     _report: Option<oneshot::Sender<()>>,
-    _permit: Option<OwnedSemaphorePermit>,
+    _permit: Option<Permit>,
 }
 
 impl Piece {
@@ -19,8 +21,14 @@ impl Piece {
     }
 
     /// Returns a piece that nobody waits for. It counts against a limit instead.
-    pub(crate) fn counted(bytes: Bytes, permit: OwnedSemaphorePermit) -> Self {
+    pub(crate) fn counted(bytes: Bytes, permit: Permit) -> Self {
         Self { bytes, _report: None, _permit: Some(permit) }
+    }
+}
+
+impl AsRef<[u8]> for Piece {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
     }
 }
 

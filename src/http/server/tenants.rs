@@ -3,10 +3,9 @@
 //! A tenant is the common name of a client certificate whose token selects a keyspace. Without any token,
 //! only a gRPC call shows a tenant.
 //!
-//! A tenant may hold about as many connections as the node still has room for. For example, a controller
-//! leaks clients at a node with 6,000 free places. The controller gets 3,000 of them, a second one gets
-//! 1,500, and the other tenants still connect. A fixed part would be too small for a large lone tenant, or
-//! too large for a busy node.
+//! A tenant may hold four times as many connections as the node still has room for, as in
+//! [`allowance`](crate::http::allowance). For example, a controller leaks clients at a node with 6,000 free
+//! places. The controller gets 4,800 of them, a second one gets 960, and the other tenants still connect.
 //!
 //! Other certificates have no limit, because a whole fleet of HTTP clients may share one.
 
@@ -16,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::{
-    http::{context::Gateway, keyspace_tokens::only_keyspace},
+    http::{allowance::TENANT_FREE_FACTOR, context::Gateway, keyspace_tokens::only_keyspace},
     runtime::{metrics::HTTP_CONNECTIONS_REFUSED_TOTAL, throttle::Throttle},
 };
 
@@ -53,7 +52,7 @@ impl Tenants {
             (holder.connections - 1, holder.has_called.subscribe())
         };
         let _place = Place(self, name);
-        if others <= room || is_tenant == Some(false) {
+        if others <= TENANT_FREE_FACTOR * room || is_tenant == Some(false) {
             return pending().await;
         }
         // A client may open all its connections before its first call.
@@ -99,19 +98,19 @@ mod tests {
         let (tenants, name) = (Tenants::default(), Arc::from("a"));
         let mut open: Vec<_> =
             (0..10).rev().map(|room| Box::pin(tenants.until_surplus(&name, None, room))).collect();
-        for (caller, left) in [("b", 10), ("a", 5)] {
+        for (caller, left) in [("b", 10), ("a", 8)] {
             tenants.note_call(caller);
             open.retain_mut(|connection| connection.now_or_never().is_none());
             assert_eq!(open.len(), left);
             for is_tenant in [true, false] {
                 assert_eq!(
-                    tenants.until_surplus(&name, Some(is_tenant), 4).now_or_never().is_some(),
+                    tenants.until_surplus(&name, Some(is_tenant), 1).now_or_never().is_some(),
                     is_tenant
                 );
             }
         }
         assert_eq!(
-            [4, 5].map(|room| tenants.until_surplus(&name, None, room).now_or_never()),
+            [1, 2].map(|room| tenants.until_surplus(&name, None, room).now_or_never()),
             [Some(()), None]
         );
         drop(open);

@@ -46,9 +46,10 @@ impl Client {
     async fn with(server: &Server, reserved: bool, pipe_bytes: usize) -> Self {
         let (near, far) = duplex(pipe_bytes);
         let gateway = Arc::clone(&server.gateway);
+        let (grpc, json) = crate::http::etcd::service(Arc::clone(&gateway));
         let shared = shared::Server {
-            app: app(ROUTES, crate::http::consul::ROUTES, Arc::clone(&gateway)),
-            grpc: crate::http::etcd::service(Arc::clone(&gateway)),
+            app: app(ROUTES, crate::http::consul::ROUTES, json, Arc::clone(&gateway)),
+            grpc,
             gateway,
             tls: None,
             tenants: Arc::default(),
@@ -426,7 +427,7 @@ async fn a_grpc_connection_reaches_no_route_and_lasts_while_it_answers_pings() {
     let unserved = client.ask("POST", "/etcdserverpb.Auth/AuthEnable", &[grpc]).await;
     let of_page = client.ask("POST", "/etcdserverpb.KV/Put", &[grpc, ("origin", "https://localhost")]).await;
     assert_eq!((unserved.header("grpc-status"), of_page.header("grpc-status")), (Some("12"), Some("7")));
-    client.ask("GET", "/v3/kv/range", &[]).await.problem(501);
+    client.ask("GET", "/etcdserverpb.KV/Range", &[]).await.problem(501);
     client.ask("DELETE", "/data/t/r#2/c", &[]).await.problem(421);
     assert_eq!(server.model.proposals(), 0);
 

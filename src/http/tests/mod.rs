@@ -166,8 +166,8 @@ impl Server {
         );
         let gateway = Arc::clone(&context.0);
         let limits = ConnectionLimits { data: connections.0, reserved: connections.1, descriptors: u32::MAX };
-        let app = app(ROUTES, crate::http::consul::ROUTES, Arc::clone(&gateway));
-        let grpc = crate::http::etcd::service(Arc::clone(&gateway));
+        let (grpc, json) = crate::http::etcd::service(Arc::clone(&gateway));
+        let app = app(ROUTES, crate::http::consul::ROUTES, json, Arc::clone(&gateway));
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(async move {
             accept::serve(limits, listener, None, context, (app, grpc), async {

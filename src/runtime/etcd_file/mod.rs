@@ -1,5 +1,5 @@
-//! etcd's snapshot file: a database of bbolt, and its SHA-256. etcd's own `member/snap/db` lacks that checksum.
-//! No crate reads such a file without holding it in memory, or writes one as a stream.
+//! etcd's snapshot file: a database of bbolt, and its SHA-256. etcd's own `member/snap/db` lacks that
+//! checksum. No crate reads such a file without holding it in memory, or writes one as a stream.
 
 mod format;
 #[cfg(any(test, feature = "fuzz"))]

@@ -38,6 +38,8 @@ pub(crate) const AHEAD_BUDGET: Budget = Budget::new(32, 64 << 20);
 pub(crate) const CHUNK_BUDGET: Budget = Budget::new(256, 16 << 20);
 /// The keys of one shard that have changed since the base of an incremental backup.
 pub(crate) const CHANGED_KEYS_BUDGET: Budget = Budget::new(32, 1 << 30);
+/// The keys that one snapshot of a keyspace sorts at once.
+pub(crate) const SNAPSHOT_KEYS_BUDGET: Budget = Budget::new(32, 64 << 20);
 /// Lines that wait for the audit log. Beyond this budget, the log counts as one that cannot be written.
 pub(crate) const AUDIT_BUDGET: Budget = Budget::new(64, 64 << 20);
 /// The default of `cache`. The kernel caches the same files in compressed form.

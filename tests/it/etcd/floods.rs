@@ -20,7 +20,8 @@ async fn leaked_connections_leave_room_for_a_neighbor() {
     let first = client_of(&cluster, 0, "leaky").await;
     until_ok(async || first.put("k", "v").await).await;
     let mut open = Vec::new();
-    for (name, wanted, served) in [("leaky", DESCRIPTORS, 50..DESCRIPTORS / 2), ("neighbor", 20, 20..21)] {
+    for (name, wanted, served) in [("leaky", DESCRIPTORS, 100..DESCRIPTORS * 3 / 4), ("neighbor", 20, 20..21)]
+    {
         let before = open.len();
         for _ in 0..wanted {
             let client = client_of(&cluster, 0, name).await;

@@ -45,6 +45,7 @@ pub struct WatchSpec {
     pub wants_reports: bool,
     pub skips_puts: bool,
     pub skips_deletes: bool,
+    pub(crate) wants_fragments: bool,
 }
 
 /// A request on a stream.
@@ -162,6 +163,11 @@ impl Watches {
     /// Returns the number of watches, and that of the orders which wait for a round.
     pub(crate) fn counts(&self) -> (usize, usize) {
         (self.watches.len(), self.orders.len())
+    }
+
+    /// Returns whether the client of a watch puts divided notices together.
+    pub(crate) fn wants_fragments(&self, id: i64) -> bool {
+        self.watches.get(&id).is_some_and(|watch| watch.spec.wants_fragments)
     }
 
     /// Returns whether the next round reads a page of history for this stream alone.

@@ -35,6 +35,15 @@ impl Cork {
         Self(Mutex::new(Corked { socket, unsent: BytesMut::new(), defers_flushes: false, is_blocked: false }))
     }
 
+    /// Adds a frame that h2 knows nothing of. h2 must be between two frames.
+    pub(super) fn append(&self, frame: &[u8]) {
+        self.0.lock().unsent.extend_from_slice(frame);
+    }
+
+    pub(super) fn is_blocked(&self) -> bool {
+        self.0.lock().is_blocked
+    }
+
     /// Polls h2, and flushes only once h2 has nothing more to do. After a result, the caller polls again.
     pub(super) fn gather<T>(
         &self,
@@ -93,7 +102,7 @@ impl AsyncWrite for &Cork {
         from: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let mut corked = self.0.lock();
-        if corked.is_blocked || corked.unsent.len() == MAX_CORKED_BYTES {
+        if corked.is_blocked || corked.unsent.len() >= MAX_CORKED_BYTES {
             ready!(corked.poll_send(cx))?;
         }
         let before = corked.unsent.len();

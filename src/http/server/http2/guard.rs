@@ -26,7 +26,7 @@ use tokio::{
 use crate::http::limits::{MAX_HTTP2_HEAD_BYTES, MAX_HTTP2_UNANSWERED, WRITE_STALL_TIMEOUT};
 
 /// Bytes before a client's first frame (RFC 9113, section 3.4); h2 checks them.
-const PREFACE_BYTES: usize = 24;
+pub(super) const PREFACE_BYTES: usize = 24;
 
 /// What the guard has found.
 pub(crate) struct Findings {
@@ -161,7 +161,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Guard<'_, S> {
 
 /// The copied bytes that the decoder has not read. It needs no waking: it is polled after each addition.
 #[derive(Default)]
-struct Copied(BytesMut);
+pub(super) struct Copied(pub(super) BytesMut);
 
 impl AsyncRead for Copied {
     fn poll_read(

@@ -1,8 +1,8 @@
 //! The reads for a copy of the whole keyspace.
 //!
 //! **All parts show one revision.** The first part names it, and has the leases of that moment. Each later
-//! part reads at that revision, or is refused. For example, the leader dies after the first part, and its view
-//! is lost. The next leader answers from its own state, unless its sweep has passed the revision.
+//! part reads at that revision, or is refused. For example, the leader dies after the first part, and its
+//! view is lost. The next leader answers from its own state, unless its sweep has passed the revision.
 
 use std::ops::ControlFlow::{Break, Continue};
 
