@@ -75,8 +75,8 @@ impl Cluster {
     }
 
     /// Starts etcd and Quoring with the same certificates.
-    pub(super) fn secure_pair(etcd: &Path, parent: &Path) -> Result<[Self; 2], Error> {
-        let shape = Shape { secure: true, ..SHAPE };
+    pub(super) fn secure_pair(etcd: &Path, parent: &Path, has_one_shard: bool) -> Result<[Self; 2], Error> {
+        let shape = Shape { secure: true, shards: if has_one_shard { 1 } else { SHARDS }, ..SHAPE };
         let quoring = Self::start(parent, |dir| Ok(Processes::Quoring(Quoring::start(dir, shape)?.into())))?;
         let tls = quoring.certificates();
         let etcd =

@@ -56,12 +56,13 @@ const CONSUL_ROWS: [Row; 5] = [
     ("blocking", consul::blocking),
 ];
 
-const KUBERNETES_ROWS: [Row; 7] = [
+const KUBERNETES_ROWS: [Row; 8] = [
     ("updates", kubernetes::rates::updates),
     ("gets", kubernetes::rates::gets),
     ("lists", kubernetes::rates::lists),
     ("watchers", kubernetes::watchers::measure),
     ("pause", kubernetes::pause::measure),
+    ("flood", kubernetes::flood::measure),
     ("idle", kubernetes::idle::measure),
     ("disk", kubernetes::disk::measure),
 ];
@@ -73,7 +74,8 @@ pub(crate) fn measure(options: &Options, etcd: &Path, versions: &Value) -> Resul
 
 pub(crate) fn measure_kubernetes(options: &Options, etcd: &Path, versions: &Value) -> Result<(), Error> {
     let start = |row: &str| match row {
-        "idle" => Cluster::secure_pair(etcd, &options.dir),
+        "idle" => Cluster::secure_pair(etcd, &options.dir, false),
+        "flood" => Cluster::secure_pair(etcd, &options.dir, true),
         _ => Ok([Cluster::etcd(etcd, &options.dir)?, Cluster::quoring(&options.dir)?]),
     };
     measure_rows(options, &KUBERNETES_ROWS, start, versions)

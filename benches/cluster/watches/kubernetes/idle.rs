@@ -77,7 +77,7 @@ pub(in crate::watches) fn measure(plan: &Plan, clusters: &[Cluster; 2]) -> Resul
     Ok(Table { title: format!("for each idle control plane, over {:?}", plan.duration), sides })
 }
 
-fn identity(dir: &Path, name: &str) -> Result<TlsConnector, Error> {
+pub(super) fn identity(dir: &Path, name: &str) -> Result<TlsConnector, Error> {
     let [ca, cert, key] = ["ca.pem", &format!("{name}.pem"), &format!("{name}.key")].map(|it| dir.join(it));
     let mut config = client_config(ClientFiles { ca: Some(&ca), identity: Some((&cert, &key)) })?;
     (config.alpn_protocols, config.resumption) = (vec![b"h2".to_vec()], Resumption::disabled());
