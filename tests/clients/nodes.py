@@ -51,6 +51,8 @@ class Node:
         self.port = port
         self.url = f"{'https' if cluster.ca else 'http'}://127.0.0.1:{port}"
         self.process: subprocess.Popen[bytes] | None = None
+        # A firewall can tell nodes apart by their groups.
+        self.group: int | None = None
         self._cluster = cluster
 
     def start(self) -> None:
@@ -59,7 +61,9 @@ class Node:
         command = [cluster.binary, "serve", str(self.port), f"node-{self.port}", "--peers", peers, "--threads", "1"]
         command += cluster.flags
         with open(cluster.dir / f"{self.port}.log", "ab") as log:
-            self.process = subprocess.Popen(dying_with_caller(command), cwd=cluster.dir, stdout=log, stderr=log)
+            self.process = subprocess.Popen(
+                dying_with_caller(command), cwd=cluster.dir, stdout=log, stderr=log, group=self.group
+            )
 
     def kill(self) -> None:
         if self.process:

@@ -17,6 +17,7 @@ from programs import Workplace
 CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
 DEPLOYMENTS = "/apis/apps/v1/namespaces/default/deployments"
 PODS = "/api/v1/namespaces/default/pods"
+WRITTEN = "fieldSelector=metadata.name!%3Dkube-root-ca.crt"
 REPLICAS = 2
 PATIENCE_SECONDS = 600
 BROKEN = (OSError, http.client.HTTPException)
@@ -33,9 +34,7 @@ class ControlPlane:
         self.tls = ssl.create_default_context(cafile=test.dir / cert)
         (test.dir / f"{name}.csv").write_text(f"{self.token},admin,admin,system:masters\n")
         self.programs = {}
-        self.start(
-            "kube-apiserver",
-            *etcd_flags,
+        self.flags = (
             "--bind-address=127.0.0.1",
             "--advertise-address=127.0.0.1",
             f"--secure-port={self.port}",
@@ -47,17 +46,22 @@ class ControlPlane:
             f"--service-account-signing-key-file={key}",
             "--service-account-issuer=https://127.0.0.1",
             "--service-cluster-ip-range=10.0.0.0/24",
-            # Both wait for controllers that do not run.
-            "--disable-admission-plugins=ServiceAccount,TaintNodesByCondition",
             # The lists and the watch of `Traffic` then come from the store itself.
             "--watch-cache-sizes=configmaps#0",
         )
-        test.until(f"{name} is ready", lambda: self.ask("GET", "/readyz")[0] == 200, PATIENCE_SECONDS)
+        self.start_apiserver(etcd_flags)
         self.create("/api/v1/nodes", name, status={"capacity": {"pods": "100"}})
         self.start_controllers(cert)
 
     def start(self, program: str, *flags: str) -> None:
         self.programs[program] = self.test.start(f"{self.name}-{program}", program, *flags)
+
+    def start_apiserver(self, etcd_flags: list[str]) -> None:
+        self.start("kube-apiserver", *etcd_flags, *self.flags)
+        self.test.until(f"{self.name} is ready", lambda: self.ask("GET", "/readyz")[0] == 200, PATIENCE_SECONDS)
+
+    def stop_apiserver(self) -> None:
+        self.test.kill(self.programs.pop("kube-apiserver"))
 
     def start_controllers(self, cert: str) -> None:
         server = {"server": f"https://127.0.0.1:{self.port}", "certificate-authority": cert}
@@ -71,7 +75,8 @@ class ControlPlane:
         flags = [f"--kubeconfig={self.name}.json", "--secure-port=0"]
         # Both programs exit when they cannot renew their lease in time, and nothing here would start them again.
         flags += ["--leader-elect-lease-duration=6m", "--leader-elect-renew-deadline=5m"]
-        self.start("kube-controller-manager", *flags, "--controllers=deployment,replicaset")
+        key, plugins = f"--service-account-private-key-file={self.name}.key", f"--flex-volume-plugin-dir={self.name}"
+        self.start("kube-controller-manager", *flags, key, plugins)
         self.start("kube-scheduler", *flags)
 
     @contextlib.contextmanager
@@ -111,6 +116,8 @@ class ControlPlane:
     def deploy(self, app: str) -> None:
         """Creates a Deployment, and waits until its pods are scheduled."""
         pod = {"containers": [{"name": "app", "image": "app.invalid/app"}], "terminationGracePeriodSeconds": 0}
+        # The controllers taint a node without a kubelet.
+        pod["tolerations"] = [{"operator": "Exists"}]
         template = {"metadata": {"labels": {"app": app}}, "spec": pod}
         spec = {"replicas": REPLICAS, "selector": {"matchLabels": {"app": app}}, "template": template}
         self.create(DEPLOYMENTS, f"{self.name}-{app}", spec=spec)
@@ -137,6 +144,7 @@ class Traffic:
         pool = plane.test.enterContext(ThreadPoolExecutor(2))
         plane.test.addCleanup(self.stop_writing.set)
         plane.test.addCleanup(self.stop_watching.set)
+        plane.must("GET", f"{CONFIG_MAPS}/kube-root-ca.crt")
         self.watcher = pool.submit(self.watch, plane.must("GET", CONFIG_MAPS)["metadata"]["resourceVersion"])
         self.writer = pool.submit(self.write)
 
@@ -173,7 +181,7 @@ class Traffic:
     def finish(self) -> None:
         """Checks that the store has all acknowledged objects and no foreign one, and that the watch saw just those."""
         test, acknowledged = self.plane.test, set(self.acknowledged)
-        stored = sorted(map(stamp, self.plane.must("GET", CONFIG_MAPS)["items"]))
+        stored = sorted(map(stamp, self.plane.must("GET", f"{CONFIG_MAPS}?{WRITTEN}")["items"]))
         self.advance()
         self.stop_watching.set()
         self.watcher.result()

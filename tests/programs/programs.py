@@ -52,6 +52,18 @@ class Workplace(unittest.TestCase):
             "DBUS_SESSION_BUS_ADDRESS": "disabled:",
         }
 
+    def enter_own_network(self):
+        """Runs the rest of the test in a new network namespace, which has only loopback."""
+        if os.getuid() != 0 or not (shutil.which("ip") and shutil.which("nft")):
+            self.skipTest("NOT RUN: this needs root, ip and nft")
+        home = self.enterContext(Path("/proc/thread-self/ns/net").open())
+        try:
+            os.unshare(os.CLONE_NEWNET)
+        except PermissionError:
+            self.skipTest("NOT RUN: this machine allows no network namespace")
+        self.addCleanup(os.setns, home)
+        subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+
     def guide(self, name):
         """Returns the block of the guide with this name, for this test's address."""
         text = (ROOT / "docs/guide" / self.page).read_text()

@@ -41,6 +41,14 @@ class EtcdTest(Workplace):
         self.env["QUORING_TOKEN"] = cluster.root = self.shell("quoring auth enable").strip()
         self.shell("quoring settings set token_cache_ttl=10m")
 
+    def start_etcd(self, name: str) -> tuple[str, subprocess.Popen[bytes]]:
+        port = free_port()
+        url = f"http://127.0.0.1:{port}"
+        flags = [f"--listen-client-urls={url}", f"--advertise-client-urls={url}", f"--data-dir={name}"]
+        process = self.start(name, "etcd", *flags, f"--listen-peer-urls=http://127.0.0.1:{free_port()}")
+        self.until("etcd has a leader", lambda: ask(port, "GET", "/health")[0] == 200)
+        return url, process
+
 
 class Etcdctl(EtcdTest):
     def test_the_sample_cluster_needs_no_certificate(self) -> None:
@@ -52,6 +60,8 @@ class Etcdctl(EtcdTest):
         self.addCleanup(self.shell, "quoring down")
         self.shell("quoring up --detach --wait")
         self.assertEqual(self.shell(self.guide("etcdctl")).split(), ["OK", "a", "b"])
+        self.page = "etcd.md"
+        self.assertIn('"version":"2","value":"Yg=="', self.shell(self.guide("json")))
 
     def read(self, etcdctl: str) -> dict[str, Any]:
         return json.loads(self.shell(f"{etcdctl} get --prefix /registry/ -w json"))
@@ -71,11 +81,7 @@ class Etcdctl(EtcdTest):
 
     def test_keys_move_from_etcd_and_back(self) -> None:
         self.start_secure_cluster()
-        port = free_port()
-        url = f"http://127.0.0.1:{port}"
-        peers = f"--listen-peer-urls=http://127.0.0.1:{free_port()}"
-        self.start("etcd", "etcd", f"--listen-client-urls={url}", f"--advertise-client-urls={url}", peers)
-        self.until("etcd has a leader", lambda: ask(port, "GET", "/health")[0] == 200)
+        url, etcd = self.start_etcd("first.etcd")
         there = f"etcdctl --endpoints {url}"
         here = f"etcdctl --endpoints {self.cluster.urls[0]} --cacert tls/ca.pem"
         here += " --cert tls/team-a.pem --key tls/team-a.key"
@@ -84,9 +90,10 @@ class Etcdctl(EtcdTest):
         for put in ["large <value", "'é b' ''", f"leased value --lease {lease}"]:
             self.shell(f"{there} put /registry/{put}")
 
-        create, mirror = self.guide("move").replace("\\\n", "").replace("127.0.0.1:2379", url).splitlines()
+        create = "quoring keyspace create team-a --min-revision 900000000"
         self.shell(create)
-        self.mirror(mirror, there, here)
+        files = "--dest-cacert tls/ca.pem --dest-cert tls/team-a.pem --dest-key tls/team-a.key"
+        self.mirror(f"{there} make-mirror 127.0.0.1:{self.port} {files}", there, here)
         copies = self.read(here)["kvs"]
         self.assertEqual([kv.get("lease") for kv in copies], [None] * 3)
         self.assertGreater(min(kv["mod_revision"] for kv in copies), int(create.split()[-1]))
@@ -94,8 +101,57 @@ class Etcdctl(EtcdTest):
         self.assertEqual(self.shell(f"{there} del --prefix /registry/").strip(), "3")
         self.mirror(f"{here} make-mirror {url}", here, there)
 
+        self.shell(f"{there} put /registry/leased again --lease {lease}")
+        command = ["quoring", "keyspace", "import", "team-a", "first.etcd/member/snap/db", "--yes"]
+        self.assertIn("etcd still writes", self.execute(*command, code=1))
+        etcd.terminate()
+        etcd.wait()
+        self.execute(*command)
+        self.assertEqual([kv.get("lease") for kv in self.read(here)["kvs"]], [None, int(lease, 16), None])
+        self.page = "etcd.md"
+        self.assertEqual(self.shell(f"{self.guide('password')}{here} get a").split(), ["OK", "a", "b"])
+
 
 class Kubernetes(EtcdTest):
+    def test_kubeadm_accepts_the_store(self) -> None:
+        self.enter_own_network()
+        # kubeadm refuses to advertise an address of loopback.
+        subprocess.run(["ip", "address", "add", "192.0.2.1/32", "dev", "lo"], check=True)
+        self.start_secure_cluster()
+        servers, *files = (line.partition("=")[2] for line in self.shell(self.guide("tenant")).splitlines())
+        external = dict(zip(["caFile", "certFile", "keyFile"], files, strict=True), endpoints=servers.split(","))
+        node = {"name": "localhost", "criSocket": f"unix://{self.dir}/none", "imagePullPolicy": "Never"}
+        parts = {
+            "InitConfiguration": {"localAPIEndpoint": {"advertiseAddress": "192.0.2.1"}, "nodeRegistration": node},
+            "ClusterConfiguration": {"kubernetesVersion": "v1.34.0", "etcd": {"external": external}},
+        }
+        texts = (json.dumps({"apiVersion": "kubeadm.k8s.io/v1beta4", "kind": kind, **it}) for kind, it in parts.items())
+        (self.dir / "kubeadm.yaml").write_text("\n---\n".join(texts))
+        # With this PATH, it starts no program of the machine. Its other checks are about that machine.
+        kubeadm = "k=$(command -v kubeadm); PATH=$PWD KUBEADM_INIT_DRYRUN_DIR=$PWD $k init phase preflight --dry-run"
+        printed = self.shell(f"{kubeadm} --config kubeadm.yaml --ignore-preflight-errors=all -v=1 2>&1")
+        self.assertIn("external etcd version", printed)
+        self.assertNotIn("ExternalEtcd", printed)
+
+    def test_a_control_plane_moves_from_etcd_and_back(self) -> None:
+        self.start_secure_cluster()
+        url, etcd = self.start_etcd("first.etcd")
+        plane = ControlPlane(self, "team-a", [f"--etcd-servers={url}"])
+        plane.deploy("before")
+        flags, pods = self.shell(self.guide("tenant")).splitlines(), plane.cached(PODS)
+        plane.stop_apiserver()
+        self.shell(self.guide("move").replace("127.0.0.1:2379", url))
+        self.kill(etcd)
+        plane.start_apiserver(flags)
+        plane.deploy("between")
+        pods |= plane.cached(PODS)
+        plane.stop_apiserver()
+        # In conda-forge's etcd 3.4, etcdctl restores a snapshot, and cannot raise its revision.
+        self.shell(self.guide("back").replace("etcdutl", "etcdctl").partition("--bump-revision")[0])
+        plane.start_apiserver([f"--etcd-servers={self.start_etcd('restored.etcd')[0]}"])
+        plane.deploy("after")
+        self.assertEqual((pods - plane.cached(PODS), len(plane.cached(PODS))), (set(), 6))
+
     def test_control_planes_outlast_faults_and_a_restore(self) -> None:
         self.start_secure_cluster()
         self.planes = [

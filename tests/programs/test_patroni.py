@@ -1,5 +1,6 @@
 """Patroni with PostgreSQL and synchronous replication, while Quoring's nodes and its shard are disturbed."""
 
+import base64
 import contextlib
 import itertools
 import json
@@ -19,12 +20,15 @@ TTL_SECONDS = 20
 NAMES = ["a", "b"]
 
 
-class Patroni(ProgramTest):
+class PatroniTest(ProgramTest):
+    def store_settings(self):
+        return self.guide("patroni")
+
     def configure(self, name):
         api, database = (f"127.0.0.1:{port}" for port in self.ports[name])
         dcs = {"ttl": TTL_SECONDS, "loop_wait": 2, "retry_timeout": 8, "postgresql": {"use_pg_rewind": True}}
         settings = {
-            **yaml.safe_load(self.guide("patroni")),
+            **yaml.safe_load(self.store_settings()),
             "name": name,
             "restapi": {"listen": api, "connect_address": api},
             "watchdog": {"mode": "off"},
@@ -130,7 +134,7 @@ class Patroni(ProgramTest):
         seed.must("POST", f"/cluster/workers/{drained}/drain")
         self.until("the leader's replicas have moved", has_moved)
 
-    def test_there_is_one_primary_and_no_committed_row_is_lost(self):
+    def start_members(self):
         self.ports, self.members = {name: (free_port(), free_port()) for name in NAMES}, {}
         self.committed, self.two_primaries, self.is_over = set(), [], threading.Event()
         for name, role in zip(NAMES, ["primary", "sync"], strict=True):
@@ -143,6 +147,27 @@ class Patroni(ProgramTest):
             threading.Thread(target=work, daemon=True).start()
         self.until_whole()
 
+    def fail_over(self, disturb, heal):
+        old = self.with_role("primary")
+        self.crash(old)
+        disturb()
+        self.until("the other member takes over", lambda: self.with_role("primary"))
+        heal()
+        self.start_member(old)
+        self.until_whole()
+        self.assertNotEqual(self.with_role("primary"), old)
+
+    def check_rows(self):
+        self.is_over.set()
+        committed = set(self.committed)
+        stored = {number for [number] in self.sql(self.with_role("primary"), "select number from rows")}
+        print(f"{len(committed)} rows were committed", flush=True)
+        self.assertEqual((committed - stored, self.two_primaries), (set(), []))
+
+
+class Patroni(PatroniTest):
+    def test_there_is_one_primary_and_no_committed_row_is_lost(self):
+        self.start_members()
         for node in self.cluster.nodes:
             with self.subTest("one node dies"), self.no_failover():
                 node.kill()
@@ -164,19 +189,59 @@ class Patroni(ProgramTest):
             self.cluster.heal()
             self.until_whole()
         with self.subTest("the primary dies with Quoring's leader"):
-            old = self.with_role("primary")
-            self.crash(old)
-            self.leader().kill()
-            self.until("the other member takes over", lambda: self.with_role("primary"))
-            self.cluster.heal()
-            self.start_member(old)
-            self.until_whole()
-            self.assertNotEqual(self.with_role("primary"), old)
+            self.fail_over(lambda: self.leader().kill(), self.cluster.heal)
         with self.subTest("the shard moves"), self.no_failover():
             self.move_the_shard()
 
-        self.is_over.set()
-        committed = set(self.committed)
-        stored = {number for [number] in self.sql(self.with_role("primary"), "select number from rows")}
-        print(f"{len(committed)} rows were committed", flush=True)
-        self.assertEqual((committed - stored, self.two_primaries), (set(), []))
+        self.check_rows()
+
+
+class PatroniOnEtcd(PatroniTest):
+    page = "etcd.md"
+
+    def setUp(self):
+        self.enter_own_network()
+        super().setUp()
+        for node in self.cluster.nodes:
+            node.kill()
+            node.group = node.port
+        self.cluster.heal()
+
+    def store_settings(self):
+        hosts = ",".join(f"127.0.0.1:{node.port}" for node in self.cluster.nodes)
+        return self.guide("patroni").partition("hosts:")[0] + f"hosts: {hosts}"
+
+    def kv(self, _method, key):
+        request = {"key": base64.b64encode(f"/{key.removesuffix('?raw')}".encode()).decode()}
+
+        def read():
+            answers = (ask(node.port, "POST", "/v3/kv/range", request) for node in self.cluster.nodes)
+            return next((answer for status, answer in answers if status == 200), None)
+
+        return b"".join(base64.b64decode(it["value"]) for it in self.until(f"{key} is read", read).get("kvs", []))
+
+    def cut_off(self, lonely):
+        """Drops all packets between a node and the others. Clients still reach it."""
+        pairs = [pair for pair in itertools.permutations(self.cluster.nodes, 2) if lonely in pair]
+        marks = "".join(f"meta skgid {one.group} tcp dport {other.port} ct mark set 1;" for one, other in pairs)
+        chain = f"chain out {{ type filter hook output priority 0; {marks} }}"
+        chain += "\nchain in { type filter hook input priority 0; ct mark 1 drop; }"
+        subprocess.run(["nft", "-f", "-"], input=f"table ip cut {{\n{chain}\n}}", text=True, check=True)
+        self.until("the node is unhealthy", lambda: lonely.ask("GET", "/health")[0] == 503)
+
+    def reconnect(self):
+        subprocess.run(["nft", "delete", "table", "ip", "cut"], check=True)
+        self.cluster.heal()
+
+    def test_there_is_one_primary_while_nodes_are_cut_off(self):
+        self.start_members()
+        for node in self.cluster.nodes:
+            with self.subTest("one node is cut off"), self.no_failover():
+                self.cut_off(node)
+                time.sleep(TTL_SECONDS)
+                self.reconnect()
+        with self.subTest("the primary dies with a node"):
+            self.fail_over(self.cluster.nodes[0].kill, self.cluster.heal)
+        with self.subTest("the primary dies while a node is cut off"):
+            self.fail_over(lambda: self.cut_off(self.cluster.nodes[1]), self.reconnect)
+        self.check_rows()
