@@ -8,6 +8,7 @@
 
 mod bootstrap;
 mod changes;
+mod elections;
 mod explore;
 mod keyspaces;
 mod membership;

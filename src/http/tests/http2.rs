@@ -439,3 +439,29 @@ async fn a_grpc_connection_reaches_no_route_and_lasts_while_it_answers_pings() {
     }
     client.ends_within(2 * GRPC_PING_INTERVAL).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_a_grpc_call_may_name_a_list_of_hosts() {
+    let server = Server::start().await;
+    for (kind, authority) in
+        [("application/grpc", "a:1,b:2"), ("application/grpc", "#initially=[a:1]"), ("text/plain", "a:1,b:2")]
+    {
+        let mut client = Client::connect(&server).await;
+        // The second head refers to the fields of the first.
+        for _ in 0..2 {
+            client.stream += 2;
+            let mut pseudo =
+                Pseudo::request(hyper::Method::POST, "https://localhost/batch".parse().unwrap(), None);
+            pseudo.authority = Some(BytesStr::try_from(Bytes::from(authority)).unwrap());
+            let fields = [(hyper::header::CONTENT_TYPE, kind.parse().unwrap())].into_iter().collect();
+            let mut head = Headers::new(client.stream.into(), pseudo, fields);
+            head.set_end_stream();
+            client.send(head).await;
+            let is_answered = client.response().await.map(|it| it.header("grpc-status") == Some("12"));
+            assert_eq!(
+                is_answered,
+                if kind == "text/plain" { Err(Reason::PROTOCOL_ERROR) } else { Ok(true) }
+            );
+        }
+    }
+}

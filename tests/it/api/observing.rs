@@ -116,7 +116,7 @@ async fn metrics_count_requests_by_route_and_status() {
         })
         .await;
         for line in text.lines().filter(|line| !line.starts_with('#') && !line.is_empty()) {
-            assert!(line.starts_with("quoring_"), "{line}");
+            assert!(line.starts_with("quoring_") || line.starts_with("process_"), "{line}");
             let value = line.rsplit(' ').next().unwrap();
             assert!(value.parse::<f64>().is_ok(), "{line}");
             // No label has values that grow in number with the data.

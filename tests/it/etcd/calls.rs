@@ -154,7 +154,7 @@ async fn all_nodes_describe_one_cluster() {
     for etcd in [etcd, client_of(&cluster, 1, "status").await] {
         let status: StatusResponse = etcd.call("Maintenance/Status", &()).await.unwrap();
         let header = status.header.unwrap();
-        assert_eq!((&*status.version, header.revision, status.errors.len()), ("3.5.13", 1, 0));
+        assert_eq!((&*status.version, header.revision, status.errors.len()), ("3.5.30", 1, 0));
         assert!(status.db_size > 0 && header.cluster_id != 0 && header.member_id != 0);
         let listed: MemberListResponse = etcd.call("Cluster/MemberList", &()).await.unwrap();
         let leader = listed.members.iter().find(|it| it.id == status.leader).expect("the leader is listed");

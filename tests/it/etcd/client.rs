@@ -25,6 +25,7 @@ pub(crate) const FAILED_PRECONDITION: u32 = 9;
 pub(crate) const OUT_OF_RANGE: u32 = 11;
 pub(crate) const UNIMPLEMENTED: u32 = 12;
 pub(crate) const UNAVAILABLE: u32 = 14;
+pub(crate) const UNAUTHENTICATED: u32 = 16;
 /// No code of gRPC: the stream or the connection has ended without a status.
 pub(crate) const BROKEN: u32 = u32::MAX;
 

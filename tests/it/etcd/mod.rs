@@ -3,11 +3,16 @@
 mod calls;
 mod certificates;
 pub(crate) mod client;
+mod elections;
 mod faults;
 mod floods;
+mod health;
+mod json;
+mod lone;
 mod refusals;
 mod restores;
 mod rights;
 mod site;
+mod snapshots;
 pub(crate) mod tenants;
 mod watches;

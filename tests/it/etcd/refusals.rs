@@ -88,13 +88,7 @@ async fn malformed_and_unknown_calls_leave_the_connection_usable() {
         call.send_raw(bytes([0, 0xff, 0xff, 0xff, 0xff]));
         assert_eq!(call.next::<()>().await, Err(Status::of_etcd(INVALID_ARGUMENT, "request is too large")));
     }
-    for method in [
-        "KV/RangeStream",
-        "Auth/Authenticate",
-        "Maintenance/Snapshot",
-        "Cluster/MemberAdd",
-        "/v3lockpb.Lock/Lock",
-    ] {
+    for method in ["KV/RangeStream", "Auth/UserAdd", "Maintenance/Hash", "Cluster/MemberAdd"] {
         assert_eq!(etcd.call::<()>(method, &()).await.map_err(|it| it.code), Err(UNIMPLEMENTED), "{method}");
     }
     // A message may come byte by byte, and may have fields of a later etcd.
@@ -131,7 +125,15 @@ async fn a_plain_node_serves_only_grpc_clients_and_only_from_version_12() {
         asked.header("access-control-request-method", "POST").await.header("access-control-allow-origin"),
         None
     );
-    node.post("/v3/kv/put", &json!({ "key": "cGFnZQ==" })).await.problem(501);
+    cluster.change_settings(&json!({ "allowed_origins": ["https://allowed.example"] })).await;
+    for (name, value, status) in [
+        ("origin", "https://page.example", 403),
+        ("origin", "https://allowed.example", 403),
+        ("sec-fetch-site", "same-origin", 403),
+        ("host", "rebound.example", 421),
+    ] {
+        node.post("/v3/kv/put", &json!({ "key": "cGFnZQ==" })).header(name, value).await.is(status);
+    }
     assert_eq!(etcd.get("page").await, Ok(None));
 
     // A connection of gRPC outlasts two idle ones of HTTP.

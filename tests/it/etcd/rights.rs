@@ -88,7 +88,6 @@ async fn a_token_opens_one_whole_keyspace_within_its_limits() {
         plain.bearer(&quoring(cluster.dir.path(), &line.split(' ').collect::<Vec<_>>()).await.exits(0).stdout)
     };
     let strangers = [
-        plain.clone(),
         plain.bearer("wrong"),
         plain.bearer(&root),
         client_of(&cluster, 0, "shop").await,
@@ -112,6 +111,35 @@ async fn a_token_opens_one_whole_keyspace_within_its_limits() {
             assert_eq!(outcome, denied, "stranger {index}");
         }
     }
+    let line = format!(
+        "auth --server http://127.0.0.1:{} --token {root} token create app --allow read:etcd/shop",
+        node.port
+    );
+    let password = quoring(cluster.dir.path(), &line.split(' ').collect::<Vec<_>>()).await.exits(0).stdout;
+    let (stale, password) = (plain.with("token", "stale"), password.trim());
+    let log_in = async |name: &str, password: &str| {
+        let request = internal::AuthenticateRequest { name: name.into(), password: password.into() };
+        stale.call::<internal::AuthenticateResponse>("Auth/Authenticate", &request).await.map(|it| it.token)
+    };
+    let login = until_ok(async || log_in("app", password).await).await;
+    let wrong = Err(Status::of_etcd(INVALID_ARGUMENT, "authentication failed, invalid user ID or password"));
+    assert_eq!([log_in("app", "guess").await, log_in("blog", password).await], [wrong.clone(), wrong]);
+    assert_eq!(plain.get("k").await, Err(Status::of_etcd(INVALID_ARGUMENT, "user name is empty")));
+    assert_eq!(stale.get("k").await, Err(Status::of_etcd(UNAUTHENTICATED, "invalid auth token")));
+    assert_eq!(plain.with("token", &login).get("k").await.unwrap().unwrap().value, "secret value");
+    for (call, token, status) in [
+        ("kv/range", &*login, 200),
+        ("kv/put", &login, 403),
+        ("lock/lock", &login, 403),
+        ("kv/range", "stale", 401),
+    ] {
+        node.post(format!("/v3/{call}"), &json!({ "key": "aw" }))
+            .header("authorization", token)
+            .await
+            .is(status);
+    }
+    assert_eq!(node.get("/version").await.is(200).json()["etcdserver"], "3.5.30");
+
     let hidden_write = TxnRequest { failure: ops([Request::Txn(all([put("k", "")]))]), ..all([]) };
     let refusals = [
         reader.put("k", "").await.err(),
@@ -148,7 +176,7 @@ async fn a_token_opens_one_whole_keyspace_within_its_limits() {
 
     eventually("the audit log has the put", HEAL, async || {
         let log = fs::read_to_string(cluster.dir.path().join("audit.log")).unwrap();
-        assert!(!log.contains("secret value") && !log.contains(&root));
+        assert!(!log.contains("secret value") && !log.contains(&root) && !log.contains(password));
         let is_put = |line: Value| {
             json!([line["token"], line["table"], line["row"], line["outcome"]])
                 == json!(["api", "etcd/shop", "k", "applied"])

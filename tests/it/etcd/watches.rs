@@ -125,12 +125,12 @@ async fn a_watch_beyond_the_limit_of_its_stream_is_refused_alone() {
     let (_cluster, etcd) = keyspace("many-watches").await;
     let mut stream = etcd.watch(watch_of("first", 0)).await.unwrap();
     let request = WatchRequest { order: Some(WatchOrder::Create(watch_of("other", 0))) };
-    stream.send_raw(framed(&prost::Message::encode_to_vec(&request)).repeat(10_000).into());
-    for id in 1..10_000 {
+    stream.send_raw(framed(&prost::Message::encode_to_vec(&request)).repeat(100_000).into());
+    for id in 1..100_000 {
         assert_eq!(stream.notice().await.unwrap().watch_id, id);
     }
     let refused = stream.notice().await.unwrap();
-    assert!(refused.canceled && refused.cancel_reason.contains("10000"), "{refused:?}");
+    assert!(refused.canceled && refused.cancel_reason.contains("100000"), "{refused:?}");
     etcd.put("first", "").await.unwrap();
     assert_eq!(revisions(&stream.events(1).await), [2]);
 }

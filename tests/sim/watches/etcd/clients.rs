@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use quoring::cluster::router::Consistency::{self, Linearizable, Stale};
-use quoring_api::error::Error;
+use quoring_api::{error::Error, ids::PinId};
 use quoring_core::shard::etcd::{
-    Answer, Change, Entry, History, LeaseId, Op, Operand, Outcome, Put, Question, Range, Relation, Revision,
-    Span, Status, Txn,
+    Answer, Change, Entry, Export, History, LeaseId, Op, Operand, Outcome, Put, Question, Range, Relation,
+    Revision, Span, Status, Txn,
 };
 use rand::{RngExt as _, rngs::StdRng};
 
@@ -97,6 +97,19 @@ impl Tenant<'_> {
         }
     }
 
+    /// Reads the keys for a snapshot, while compactions go on and leaders change.
+    pub(super) async fn export(&self, rng: &mut StdRng) -> Result<(), Error> {
+        let id = PinId(rng.random());
+        let read = |part| self.ask(Request::Read(Question::Export(id, part)));
+        let Answer::Origin(revision, _) = read(Export::Origin).await? else {
+            panic!("an export has no origin")
+        };
+        self.caller.rest(rng.random_range(0..3_000)).await;
+        read(Export::Records { revision, from: Bytes::new(), after: (0, 0), until: (Revision::MAX, 0) })
+            .await
+            .map(drop)
+    }
+
     /// Attaches keys to a new lease and renews it, sometimes too late. Then revokes it, or lets it expire.
     pub(super) async fn hold(&self, rng: &mut StdRng) -> Result<(), Error> {
         let id = rng.random_range(1..LeaseId::MAX);
@@ -134,6 +147,11 @@ impl Tenant<'_> {
             let highest = self.journal.borrow().maybe_compacted.max(revision - kept);
             self.journal.borrow_mut().maybe_compacted = highest;
             self.ask(Request::Write(Change::Compact(revision - kept))).await?;
+            // A physical compaction does not wait for the leader's sweep.
+            if kept % 2 == 1 {
+                self.caller.rest(kept as u64 * 100).await;
+                self.ask(Request::Write(Change::Sweep)).await?;
+            }
         }
         Ok(())
     }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use quoring_api::error;
 use quoring_core::shard::{
     etcd::{
-        Answer, Change, Entry, Event, LeaseId, Op, Operand, Outcome, Place, Question, Record, Refusal,
-        Revision, Span, Txn,
+        Answer, Change, Entry, Event, Export, LeaseId, Op, Operand, Outcome, Place, Question, Record,
+        Refusal, Revision, Span, Txn,
     },
     leases::MAX_DRIFT_MS,
 };
@@ -218,6 +218,20 @@ impl<'a> Judge<'a> {
             (Request::Read(Question::Values(places)), Answer::Values(values)) => {
                 (places.iter().map(|place| self.value(place)).eq(values.iter().map(Some)), "fetched values")
             }
+            (
+                Request::Read(Question::Export(_, Export::Records { revision, .. })),
+                Answer::Records(got, next),
+            ) => {
+                let wanted = self
+                    .states
+                    .get(revision)?
+                    .values()
+                    .filter(|it| next.as_ref().is_none_or(|next| it.key < next));
+                (
+                    wanted.map(|it| (&it.key, it.record)).eq(got.iter().map(|it| (&it.key, it.record))),
+                    "exports",
+                )
+            }
             (Request::Write(Change::Renew(id)), Answer::Lease(at, Some(_))) => {
                 (self.ended.get(id).is_none_or(|end| at < end), "renewals")
             }
@@ -251,6 +265,9 @@ impl<'a> Judge<'a> {
                 _ => None,
             },
             Request::Write(Change::Revoke(id)) => lacks_lease(*id),
+            Request::Read(Question::Export(_, Export::Records { revision, .. })) => {
+                (*revision < compacted).then_some("other answers")
+            }
             Request::Write(Change::Compact(at)) => (*at <= compacted).then_some("other answers"),
             Request::Read(Question::Values(places)) => {
                 let kept = self.states.get(&compacted)?;

@@ -26,7 +26,8 @@ use crate::{
 pub(crate) const RAISED: &str = "raised keyspaces";
 
 /// The cases without which a run has shown little.
-pub(crate) const USUAL_CASES: [&str; 16] = [
+pub(crate) const USUAL_CASES: [&str; 17] = [
+    "exports",
     "acknowledged writes",
     "conflicts",
     "further pages",
@@ -51,16 +52,18 @@ enum Role {
     Lister,
     Holder,
     Compactor,
+    Exporter,
 }
 
 /// The clients of a keyspace beside its readers, each with the longest pause between its turns, ms.
-const CLIENTS: [(Role, u64); 6] = [
+const CLIENTS: [(Role, u64); 7] = [
     (Role::Writer, 100),
     (Role::Writer, 100),
     (Role::Lister, 300),
     (Role::Holder, 600),
     (Role::Holder, 600),
     (Role::Compactor, 2_500),
+    (Role::Exporter, 1_000),
 ];
 
 pub(crate) struct Keyspaces(Script<Cases>);
@@ -100,6 +103,7 @@ async fn work(tenant: &Tenant<'_>, (role, pause_ms): (Role, u64), mut rng: StdRn
         let _ = match role {
             Role::Writer => tenant.write(&mut rng).await,
             Role::Lister => tenant.list(&mut rng).await,
+            Role::Exporter => tenant.export(&mut rng).await,
             Role::Holder => tenant.hold(&mut rng).await,
             Role::Compactor => tenant.compact(rng.random_range(0..10)).await,
         };

@@ -4,7 +4,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quoring_api::{command::Timestamp, ids::GroupId, partitioner::AnyPartitioner};
+use quoring_api::{
+    command::Timestamp,
+    ids::{GroupId, PinId},
+    partitioner::AnyPartitioner,
+};
 
 use super::{
     layout::{self, Head, Row},
@@ -105,6 +109,9 @@ fn requests_have_fixed_bytes() {
         (Change::BeginRestore { id: 1, revision: 2, quota_bytes: 3 }, "09 | 01 04 03"),
         (load, &format!("0a | 01 | 01 04 06 | 01 {ENTRY}")),
         (Change::FinishRestore { id: 1 }, "0b | 01"),
+        (Change::SweepTo(1), "0c | 02"),
+        (Change::Retain(Some(3)), "0d | 01 03"),
+        (Change::Age, "0e"),
     ]);
     check_variants(&[
         (Question::Txn(Txn::default()), "00 | 00*3"),
@@ -113,6 +120,15 @@ fn requests_have_fixed_bytes() {
         (Question::Lease { id: 1, wants_keys: true }, "03 | 02 01"),
         (Question::Leases, "04"),
         (Question::Status, "05"),
+        (Question::Export(PinId(3), Export::Origin), "06 | 03 00"),
+    ]);
+    check_variants(&[
+        (Export::Origin, "00"),
+        (
+            Export::Records { revision: 1, from: "k".into(), after: (2, 3), until: (3, 4) },
+            "01 | 02 01 'k' 04 03 06 04",
+        ),
+        (Export::Values(vec![(2, 3)]), "02 | 01 04 03"),
     ]);
     check_message(&AddedQuery::Etcd(Read::new("k", 3, Question::Status)), "02 | 01 'k' 03 | 05");
     check_message(&AddedQuery::Keyspaces, "03");
@@ -138,6 +154,8 @@ fn answers_have_fixed_bytes() {
         (Answer::Lease(1, Some(lease)), "04 | 02 | 01 04 08 06 01 01 'k'"),
         (Answer::Leases(1, vec![2]), "05 | 02 | 01 04"),
         (Answer::Status(head().status("k")), "06 | 01 'k' 01 20 22 | 02 04 05 07 08 | 01"),
+        (Answer::Origin(1, vec![(2, 3)]), "07 | 02 | 01 04 06"),
+        (Answer::Records(vec![entry()], Some("n".into())), &format!("08 | 01 {ENTRY} | 01 01 'n'")),
     ]);
     check_message(&[Phase::Unused, Phase::Open, Phase::Removed, Phase::Restoring], "00 01 02 03");
     check_message(&AddedReply::Etcd(Ok(Answer::Done(1))), "02 | 00 | 00 02");
@@ -169,7 +187,16 @@ fn cells_have_fixed_bytes() {
         Change::Txn(Txn::of(Op::Put(Put { key, value: value.into(), lease, ..Put::default() })))
     };
     for change in [Change::Grant { id: 10, ttl: 3 }, put("v", 0), put("", 10)] {
-        apply(&mut state, shard, &mut meta, &Write::new("k", 0, change), &mut 0).unwrap().unwrap().unwrap();
+        apply(
+            &mut state,
+            shard,
+            &mut meta,
+            (&Write::new("k", 0, change), Rules::First),
+            &mut Meter::default(),
+        )
+        .unwrap()
+        .unwrap()
+        .unwrap();
     }
     let (old, new) = ("04 00 04 02 00 01", "06 00 04 04 14 00");
     let expected = [
@@ -195,16 +222,16 @@ fn cells_have_fixed_bytes() {
 fn an_entry_that_has_copied_much_takes_only_light_writes() {
     let (shard, empty) = (AnyShard::new(GroupId(1), AnyPartitioner::Xxh3), BTreeMap::new());
     let (mut state, mut meta) = (Overlay::new(&empty), Meta::read(&empty, shard).unwrap());
-    let mut put = |put: Put, entry_work: &mut u64| {
+    let mut put = |put: Put, meter: &mut Meter| {
         let write = Write::new("k", 0, Change::Txn(Txn::of(Op::Put(put))));
-        apply(&mut state, shard, &mut meta, &write, entry_work).unwrap().unwrap().err()
+        apply(&mut state, shard, &mut meta, (&write, Rules::Wide), meter).unwrap().unwrap().err()
     };
     let large = Put { key: "a".into(), value: vec![0; 1 << 20].into(), ..Put::default() };
-    let (copy, mut work) = (Put { key: "a".into(), keeps_value: true, ..Put::default() }, 0);
+    let (copy, mut work) = (Put { key: "a".into(), keeps_value: true, ..Put::default() }, Meter::default());
     assert_eq!(put(large.clone(), &mut work), None);
     let refusals = [(); 5].map(|()| put(copy.clone(), &mut work));
     assert_eq!(refusals, [None, None, None, None, Some(Refusal::EntryFull)]);
-    assert_eq!((put(large, &mut work), put(copy, &mut 0)), (None, None));
+    assert_eq!((put(large, &mut work), put(copy, &mut Meter::default())), (None, None));
 }
 
 #[test]
@@ -212,7 +239,10 @@ fn large_leases_end_a_few_at_a_time_and_hold_up_no_small_one() {
     let (shard, empty) = (AnyShard::new(GroupId(1), AnyPartitioner::Xxh3), BTreeMap::new());
     let (mut state, mut meta) = (Overlay::new(&empty), Meta::read(&empty, shard).unwrap());
     let mut write = |state: &mut dyn State, change| {
-        apply(state, shard, &mut meta, &Write::new("k", 0, change), &mut 0).unwrap().unwrap().unwrap();
+        apply(state, shard, &mut meta, (&Write::new("k", 0, change), Rules::First), &mut Meter::default())
+            .unwrap()
+            .unwrap()
+            .unwrap();
     };
     for (lease, keys) in [(1, 7_001), (2, 7_000), (3, 7_000), (4, 1)] {
         write(&mut state, Change::Grant { id: lease, ttl: 2 });
@@ -229,4 +259,92 @@ fn large_leases_end_a_few_at_a_time_and_hold_up_no_small_one() {
             write(&mut state, Change::Revoke(lease));
         }
     }
+}
+
+/// A keyspace that gets one log entry for each change.
+struct Lone<'v> {
+    state: Overlay<'v, BTreeMap<Vec<u8>, Bytes>>,
+    meta: Meta,
+    shard: AnyShard,
+}
+
+impl<'v> Lone<'v> {
+    fn new(empty: &'v BTreeMap<Vec<u8>, Bytes>) -> Self {
+        let shard = AnyShard::new(GroupId(1), AnyPartitioner::Xxh3);
+        Self { state: Overlay::new(empty), meta: Meta::read(empty, shard).unwrap(), shard }
+    }
+
+    fn under(&mut self, rules: Rules, change: Change) -> Result<Answer, Refusal> {
+        let write = Write::new("k", 0, change);
+        apply(&mut self.state, self.shard, &mut self.meta, (&write, rules), &mut Meter::default())
+            .unwrap()
+            .unwrap()
+    }
+
+    fn write(&mut self, change: Change) -> Status {
+        self.under(Rules::Wide, change).unwrap();
+        statuses(&self.state, self.shard).unwrap().remove(0)
+    }
+
+    fn put(&mut self, key: u64) -> Status {
+        self.write(Change::Txn(Txn::of(Op::Put(Put { key: key.to_string().into(), ..Put::default() }))))
+    }
+}
+
+#[test]
+fn only_the_first_rules_count_tombstones_and_stop_at_ten_thousand_leases() {
+    let empty = BTreeMap::new();
+    let mut lone = Lone::new(&empty);
+    for number in 1..=10_000 {
+        lone.write(Change::Grant { id: number, ttl: 2 });
+        lone.put(number as u64);
+    }
+    let delete = Op::Delete { span: Span::all(), wants_previous: false };
+    lone.write(Change::Txn(Txn::of(delete.clone())));
+    let passes = Change::Txn(Txn::new(Vec::new(), vec![delete; 42], Vec::new()));
+    for (change, limit) in [(passes, Limit::Work), (Change::Grant { id: -1, ttl: 2 }, Limit::Leases)] {
+        assert_eq!(lone.under(Rules::First, change.clone()), Err(Refusal::Exceeds(limit)));
+        lone.write(change);
+    }
+}
+
+#[test]
+fn automatic_compaction_keeps_its_retention_and_then_rests() {
+    let empty = BTreeMap::new();
+    let (mut lone, mut revisions, mut last_step) = (Lone::new(&empty), Vec::new(), 0);
+    let mut status = lone.write(Change::Retain(Some(100_000)));
+    for second in 0..600_usize {
+        lone.meta.last_time = Timestamp(1_000_000 + second as u64 * 1_000);
+        if second < 300 && second % 7 < 3 {
+            status = lone.put(1);
+        }
+        if !chores(&lone.state, lone.shard, lone.meta.last_time).unwrap().aged.is_empty() {
+            (status, last_step) = (lone.write(Change::Age), second);
+        }
+        revisions.push(status.revision);
+        let before = |seconds| second.checked_sub(seconds).map_or(0, |at| revisions[at]);
+        assert!((before(110)..=before(100)).contains(&status.compacted), "{second}: {status:?}");
+    }
+    assert!((390..410).contains(&last_step), "{last_step}");
+    lone.write(Change::BeginRestore { id: 1, revision: 1, quota_bytes: 1 });
+    assert_eq!(upkeep::retention_ms(&lone.state, lone.shard, "k"), Ok(Some(100_000)));
+    lone.write(Change::Remove);
+    assert_eq!(upkeep::retention_ms(&lone.state, lone.shard, "k"), Ok(None));
+}
+
+#[test]
+fn sweeps_with_any_goals_credit_each_change_once() {
+    let empty = BTreeMap::new();
+    let mut lone = Lone::new(&empty);
+    let size_bytes = lone.put(1).size_bytes;
+    (3..=3_000).for_each(|_| drop(lone.put(1)));
+    lone.write(Change::Compact(3_000));
+    for (goal, kept) in [(10, 2_991), (5, 2_991), (10, 2_991), (3_000, 1_968), (1_033, 1_968), (1_034, 1_967)]
+    {
+        let status = lone.write(Change::SweepTo(goal));
+        assert_eq!((status.size_bytes / size_bytes, status.is_sweeping), (kept, true), "{goal}");
+    }
+    lone.write(Change::Sweep);
+    let status = lone.write(Change::SweepTo(9_000));
+    assert_eq!((status.size_bytes, status.is_sweeping), (size_bytes, false));
 }

@@ -1,0 +1,55 @@
+//! A node that starts, or is cut off.
+
+use quoring_etcd::internal::HealthCheckResponse;
+use tokio::net::TcpStream;
+
+use super::client::*;
+use crate::harness::{Cluster, HEAL, Raw, Spec, eventually, host_of};
+
+#[tokio::test]
+async fn a_node_that_hears_nobody_fails_its_checks_and_sends_grpc_clients_away() {
+    let cluster = Cluster::start("etcd-cut-off", Spec { shards: 1, ..Spec::both_roles() }).await;
+    let (node, etcd) = (cluster.nodes[0].http(), Etcd::plain(cluster.nodes[0].port).await);
+    let until_health = async |status: u16, serving: i32| {
+        eventually("all checks agree", HEAL, async || {
+            let grpc = Etcd::plain(node.port)
+                .await
+                .call::<HealthCheckResponse>("/grpc.health.v1.Health/Check", &())
+                .await;
+            let found = (
+                node.get("/health").await.status,
+                node.get("/readyz").await.status,
+                grpc.map(|it| it.status),
+            );
+            if found == (status, status, Ok(serving)) { Ok(()) } else { Err(format!("{found:?}")) }
+        })
+        .await;
+        node.get("/livez").await.is(200);
+    };
+    until_health(200, 1).await;
+    let mut watch = until_ok(async || etcd.watch(watch_of("", 0)).await).await;
+    cluster.nodes[1..].iter().for_each(|node| node.pause());
+    assert_eq!(watch.notice().await.unwrap_err().code, UNAVAILABLE);
+    until_health(503, 2).await;
+    assert_eq!(Raw::connect(node.port).await.send("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.end().await, "");
+    assert_eq!(etcd.get("k").await.unwrap_err().code, BROKEN);
+    cluster.nodes[1..].iter().for_each(|node| node.resume());
+    until_health(200, 1).await;
+}
+
+#[tokio::test]
+async fn a_starting_node_holds_calls_until_it_can_serve() {
+    let cluster = Cluster::unstarted("etcd-start", Spec { shards: 1, ..Spec::one() }).await;
+    let port = cluster.nodes[0].port;
+    cluster.nodes[0].start();
+    eventually("the node listens", HEAL, async || {
+        TcpStream::connect((host_of(port), port)).await.map_err(|it| it.to_string())
+    })
+    .await;
+    let mut call = Etcd::plain(port).await.with("grpc-timeout", "2M").open("KV/Range").await.unwrap();
+    call.send(&under(""));
+    call.finish();
+    cluster.nodes[0].http().get("/health").await.is(503);
+    cluster.nodes[1].start();
+    assert_eq!(call.next::<()>().await, Ok(()));
+}
