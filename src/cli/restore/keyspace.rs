@@ -57,10 +57,19 @@ impl Replacement<'_> {
                 ));
             }
         }
+        // As with the quota, a keyspace that exists keeps its own.
+        let retention_ms = found.retention_ms.filter(|_| before.state.is_empty());
         attempt.begin(status.revision, status.quota_bytes).await.map_err(failed)?;
         Box::pin(fill(&attempt, backup, found, status.keys))
             .await
             .inspect_err(|_| warn("the keyspace serves no client until a restore of it is complete"))?;
+        if let Some(ms) = retention_ms
+            && let Err(why) = attempt.retain(ms).await
+        {
+            warn(&format!(
+                "the keyspace lacks its automatic compaction; set it with quoring keyspace update: {why}"
+            ));
+        }
         print_line(&format!("restored {plan}"))
     }
 

@@ -182,7 +182,8 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
 /// Reads `auto_compaction`. etcd turns it off by a zero.
 fn retention_ms(text: &str) -> Result<Option<u64>, Problem> {
     // etcd takes a bare number for hours, and Quoring's other durations do not.
-    match parse_duration_ms(text).ok().filter(|_| text.ends_with(char::is_alphabetic)) {
+    let of_parts = || humantime::parse_duration(text).ok()?.as_millis().try_into().ok();
+    match parse_duration_ms(text).ok().or_else(of_parts).filter(|_| text.ends_with(char::is_lowercase)) {
         Some(ms) if RETENTION_MS.contains(&ms) => Ok(Some(ms)),
         ms if ms == Some(0) || matches!(text, "off" | "0") => Ok(None),
         _ => Err(Problem::invalid(

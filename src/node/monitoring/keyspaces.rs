@@ -89,7 +89,7 @@ pub(super) fn findings(node: &Node, led: &[(GroupId, Status)]) -> Vec<Finding> {
 
 /// Finds a keyspace that is filling with history.
 fn needs_compaction(node: &Node, shard: GroupId, status: &Status) -> Option<Finding> {
-    let (replica, Status { name, size_bytes, quota_bytes, .. }) =
+    let (replica, Status { name, revision, size_bytes, quota_bytes, .. }) =
         (ShardReplica::get(&node.host, shard)?, status);
     let ballast = upkeep::ballast(&replica.view().ok()?, replica.any_shard(), name).ok()??;
     let detail = if ballast.history_bytes > size_bytes / 2 {
@@ -106,8 +106,8 @@ fn needs_compaction(node: &Node, shard: GroupId, status: &Status) -> Option<Find
     let retention =
         format_duration_ms(ballast.retention_ms.map_or(3_600_000, |ms| ms.div_ceil(2_000) * 1_000));
     let remedy = format!(
-        "etcdctl compact frees the space at once; to keep only {retention} of history from now on, run \
-         `quoring keyspace update {name} --auto-compaction {retention}`"
+        "etcdctl compact {revision} frees the space at once; to keep only {retention} of history from now \
+         on, run `quoring keyspace update {name} --auto-compaction {retention}`"
     );
     let mut finding = own(node, KEYSPACE_NEEDS_COMPACTION, detail, remedy);
     finding.shards = vec![shard];

@@ -40,6 +40,7 @@ pub(crate) struct Keyspaces {
     damage: Option<backup::Error>,
     /// The keyspace that the further fields describe.
     wanted: String,
+    pub(crate) retention_ms: Option<u64>,
     leases: Vec<(LeaseId, i64)>,
     entries: BTreeMap<Place, Entry>,
     /// The number of entries whose values were found.
@@ -62,6 +63,7 @@ impl Keyspaces {
             }
             _ if name != self.wanted => {}
             Ok(Some((CopiedCell::Lease(id, ttl), _))) => self.leases.push((id, ttl)),
+            Ok(Some((CopiedCell::Retention(ms), _))) => self.retention_ms = Some(ms),
             Ok(Some((CopiedCell::Key(entry), _))) => {
                 self.whole_entries += u64::from(entry.value.is_some());
                 self.entries.insert(entry.record.place, entry);
@@ -196,6 +198,16 @@ impl Attempt {
             }
         }
         Ok(())
+    }
+
+    /// Turns automatic compaction on in the open keyspace.
+    pub(crate) async fn retain(&self, retention_ms: u64) -> Result<(), TargetError> {
+        let body = &serde_json::json!({ "auto_compaction": format!("{retention_ms}ms") });
+        let call = self
+            .target
+            .clone()
+            .call(|client| async move { client.put_keyspace(&self.into, body).run().await });
+        Box::pin(call).await.map(drop)
     }
 
     /// Lets the clients in again.

@@ -49,13 +49,19 @@ async fn a_keyspace_that_fills_with_history_names_its_remedy() {
     })
     .await;
     run("keyspace update history --auto-compaction 1").await.exits(1);
-    run("keyspace update history --auto-compaction 1s").await.exits(0);
+    run("keyspace update history --auto-compaction 0m1s").await.exits(0);
     eventually("the space returns", HEAL, async || {
         let shown = cluster.any().get("/cluster/keyspaces/history").await.is(200).json();
         assert_eq!(shown["auto_compaction"], "1s");
         if shown["size_bytes"].as_u64() < Some(101 << 10) { Ok(()) } else { Err(shown.to_string()) }
     })
     .await;
+    run(&format!("backup create {}/history", cluster.dir.path().display())).await.exits(0);
+    run("restore history --keyspace history --into history-copy").await.exits(0);
+    assert_eq!(
+        cluster.any().get("/cluster/keyspaces/history-copy").await.is(200).json()["auto_compaction"],
+        "1s"
+    );
     assert!(
         !run("keyspace update history --auto-compaction off")
             .await

@@ -3,6 +3,7 @@
 use super::{
     answer::{Entry, LeaseId, Place, Record, Status},
     layout::{self, Head, Kind, LeaseRecord},
+    retention::Retention,
 };
 use crate::shard::view::Fatal;
 
@@ -18,6 +19,9 @@ pub enum CopiedCell {
     Key(Entry),
     /// The cell's value is that of the record with this place, which may have been replaced.
     Value(Place),
+    /// The milliseconds of history that automatic compaction kept. Its column is before those of the values.
+    #[doc(hidden)]
+    Retention(u64),
 }
 
 impl CopiedCell {
@@ -29,6 +33,8 @@ impl CopiedCell {
             Some(Self::Lease(id, ttl))
         } else if rest(Kind::Head).is_some() {
             Some(Self::Status(layout::decode::<Head>(value)?.status(keyspace)))
+        } else if rest(Kind::Retention).is_some() {
+            Some(Self::Retention(layout::decode::<Retention>(value)?.keep_ms))
         } else if let Some(key) = rest(Kind::Newest) {
             let (key, record): (_, Record) = (layout::read_key(key.as_bytes())?, layout::decode(value)?);
             record.is_live().then(|| Self::Key(Entry::new(key, record)))

@@ -42,6 +42,11 @@ impl Retention {
         Timestamp(at.0.saturating_add(self.keep_ms))
     }
 
+    /// Returns whether the keyspace has had it for long enough to show how much history it leaves.
+    pub(super) fn is_in_effect(&self, now: Timestamp) -> bool {
+        self.samples.first().is_some_and(|first| self.end_of(first).0 <= now.0 + 2 * self.interval_ms())
+    }
+
     /// Returns when the leader has to look again. A step is due if that is not after `now`.
     pub(super) fn due_at(&self, head: &Head, now: Timestamp) -> Timestamp {
         // Such a sample was taken before an operator has set the time back.

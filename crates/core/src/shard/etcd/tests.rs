@@ -348,3 +348,18 @@ fn sweeps_with_any_goals_credit_each_change_once() {
     let status = lone.write(Change::SweepTo(9_000));
     assert_eq!((status.size_bytes, status.is_sweeping), (size_bytes, false));
 }
+
+#[test]
+fn only_replaced_keys_count_as_history() {
+    let empty = BTreeMap::new();
+    let mut lone = Lone::new(&empty);
+    lone.write(Change::Configure { quota_bytes: Some(1 << 20), min_revision: 0 });
+    let each = lone.put(1_000).size_bytes;
+    (1_001..6_000).chain([1_000; 2_000]).for_each(|key| drop(lone.put(key)));
+    let replaced = |lone: &Lone<'_>| {
+        upkeep::ballast(&lone.state, lone.shard, "k").unwrap().map(|it| it.history_bytes / each)
+    };
+    assert!(matches!(replaced(&lone), Some(1_800..2_200)), "{:?}", replaced(&lone));
+    lone.write(Change::Retain(Some(60_000)));
+    assert_eq!(replaced(&lone), None);
+}

@@ -7,7 +7,7 @@ use quoring_api::command::Timestamp;
 use super::{
     answer::{Limit, MAX_ETCD_KEY_BYTES, MAX_ETCD_LEASE_SECONDS, MAX_ETCD_LEASES, Record, Revision, Stop},
     draft::{Draft, MAX_ETCD_WRITE_WORK, change_work},
-    layout::{self, Kind, Row},
+    layout::{self, Kind, Logged, Row},
 };
 use crate::shard::{
     AnyShard,
@@ -15,8 +15,9 @@ use crate::shard::{
     view::{Fatal, View},
 };
 
-/// The keys from which the size of all present keys is estimated.
-const SAMPLED_KEYS: u64 = 2_048;
+/// The samples of a history, and the changes after which each ends with its revision.
+const HISTORY_SAMPLES: Revision = 32;
+const SAMPLE_CHANGES: usize = 64;
 
 /// Reads a keyspace, if the shard has it.
 fn inspect<T>(
@@ -64,29 +65,40 @@ pub struct Ballast {
     pub retention_ms: Option<u64>,
 }
 
-/// Returns `None` while a sweep is under way.
+/// Returns `None` while a remedy is under way.
 pub fn ballast(view: &dyn View, shard: AnyShard, name: &str) -> Result<Option<Ballast>, Fatal> {
     inspect(view, shard, name, |draft| {
-        let (head, newest) = (&draft.head, draft.row.cell(Kind::Newest));
-        if head.sweep_at.is_some() || head.compacted == head.revision {
+        let (head, retention) = (&draft.head, draft.retention()?);
+        let is_remedied =
+            retention.as_ref().map_or(head.sweep_at.is_some(), |it| !it.is_in_effect(draft.now));
+        if is_remedied || head.compacted == head.revision {
             return Ok(None);
         }
-        let (mut seen, mut live, mut live_bytes, mut history_bytes) = (0, 0, 0, 0);
-        if head.size_bytes > head.quota_bytes / 2 {
-            draft.scan(newest.clone(), newest.end(), &mut |column, encoded| {
-                let record: Record = layout::decode_cell(encoded)?;
-                (seen, live) = (seen + 1, live + u64::from(record.is_live()));
-                live_bytes += layout::quota_bytes(&layout::read_key(&column[1..])?, &record);
-                Ok(if seen < SAMPLED_KEYS { Continue(()) } else { Break(()) })
-            })?;
-            // A sample may miss the large values, so it counts only beside more changes than keys.
-            if live == head.keys || (head.revision - head.compacted) as u64 > 2 * head.keys {
-                history_bytes = head.size_bytes.saturating_sub(live_bytes.div_ceil(live.max(1)) * head.keys);
-            }
-        }
-        let retention_ms = draft.retention()?.map(|retention| retention.keep_ms);
+        let history_bytes = if head.size_bytes > head.quota_bytes / 2 { history_bytes(&draft)? } else { 0 };
+        let retention_ms = retention.map(|retention| retention.keep_ms);
         Ok(Some(Ballast { history_bytes, tombstones: head.names.saturating_sub(head.keys), retention_ms }))
     })
+}
+
+/// Estimates what the changes since the last compaction have replaced, from samples all over the history.
+fn history_bytes(draft: &Draft<'_>) -> Result<u64, Stop> {
+    let (first, end) = (draft.head.compacted + 1, draft.head.revision + 1);
+    let (step, mut total) = ((end - first) / HISTORY_SAMPLES + 1, 0_u64);
+    for from in (first..end).step_by(step as usize) {
+        let (to, mut seen, mut bytes) = (end.min(from + step), 0, 0_u64);
+        let (mut reached, cell) = (to, |revision| draft.row.cell(Kind::Change).place((revision, 0)));
+        draft.scan(cell(from), cell(to), &mut |_, encoded| {
+            let (key, new, old): Logged = layout::decode_cell(encoded)?;
+            if seen >= SAMPLE_CHANGES && new.place.1 == 0 {
+                reached = new.place.0;
+                return Ok(Break(()));
+            }
+            (seen, bytes) = (seen + 1, bytes + old.map_or(0, |old| layout::quota_bytes(&key, &old)));
+            Ok(Continue(()))
+        })?;
+        total = total.saturating_add(bytes.saturating_mul((to - from) as u64) / (reached - from) as u64);
+    }
+    Ok(total.min(draft.head.size_bytes))
 }
 
 /// Checks that a restore would take a further lease.
