@@ -89,6 +89,8 @@ pub(crate) struct Writer {
     /// The first key and the page of each leaf of the present bucket.
     leaves: Vec<Item>,
     buckets: Vec<Item>,
+    /// The file's revision, until a key has it.
+    unnamed: Option<Revision>,
 }
 
 impl Writer {
@@ -101,7 +103,12 @@ impl Writer {
         leases.sort_unstable();
         leases.iter().for_each(|(key, value)| plan.add_item(key.len() + value.len()));
         let pages = plan.pages();
-        let mut writer = Self { pages, digest: Some(Context::new(&SHA256)), ..Self::default() };
+        let mut writer = Self {
+            pages,
+            unnamed: (revision > 1).then_some(revision),
+            digest: Some(Context::new(&SHA256)),
+            ..Self::default()
+        };
         for transaction in 0..2 {
             let mut meta = Vec::new();
             push(&mut meta, &[MAGIC, VERSION, PAGE_BYTES as u64, 0].map(|number| (number, 4)));
@@ -130,6 +137,7 @@ impl Writer {
 
     /// Adds a key of the plan with its value. The keys come in the order of their places.
     pub(crate) fn add(&mut self, entry: &Entry) {
+        self.unnamed.take_if(|revision| *revision == entry.record.place.0);
         self.item((revision_key(entry.record.place), key_value(entry).encode_to_vec()));
     }
 
@@ -141,6 +149,12 @@ impl Writer {
 
     /// Returns the rest of the file in pieces; `None` if it has got more keys than its plan.
     pub(crate) fn finish(mut self) -> Option<impl Iterator<Item = Vec<u8>>> {
+        // etcdutl shows and raises the revision of the last change, so an absent key is deleted there.
+        if let Some(revision) = self.unnamed {
+            let absent =
+                KeyValue { key: format!("\0end of snapshot {revision}").into(), ..KeyValue::default() };
+            self.item(([revision_key((revision, 0)), b"t".into()].concat(), absent.encode_to_vec()));
+        }
         self.end_bucket("key");
         self.buckets.sort_unstable();
         (self.next_page < self.pages).then_some(std::iter::from_fn(move || {
