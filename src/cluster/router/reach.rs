@@ -6,7 +6,7 @@ use quoring_core::ring::map::IndexedMap;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Reach {
-    /// It hears a majority of the coordinators, or of some shard.
+    /// It hears a majority of some group.
     #[default]
     Majority,
     /// It hears none, because other processes have ended. No other node would serve its clients better.
@@ -18,10 +18,13 @@ pub(crate) enum Reach {
 impl Reach {
     pub(crate) fn judge(
         map: &IndexedMap,
+        me: NodeId,
         hears: &dyn Fn(NodeId) -> bool,
         is_down: &dyn Fn(NodeId) -> bool,
     ) -> Self {
-        let coordinators: Vec<_> = map.coordinators.keys().copied().collect();
+        // Only a node with replicas keeps asking workers. Any other node goes by the coordinators too.
+        let has_replicas = map.shards_of(me).next().is_some();
+        let coordinators: Vec<_> = map.coordinators.keys().copied().filter(|_| !has_replicas).collect();
         let has_majority = |counts: &dyn Fn(NodeId) -> bool| {
             let mut groups =
                 [&coordinators[..]].into_iter().chain(map.arcs().map(|(_, it)| &it.replicas[..]));

@@ -9,13 +9,13 @@ use crate::{
 const CUT_OFF_AFTER_MS: u64 = 4_000;
 
 pub(super) fn update(node: &Node) {
-    let Some(map) = node.router.map().filter(|map| !map.coordinators.is_empty()) else { return };
+    let Some((map, me)) = node.router.map().zip(node.id()) else { return };
     let silent_ms = node.contacts.lock().silent_ms();
     let hears = |other| match silent_ms.get(&other) {
         Some(silent_ms) => *silent_ms < CUT_OFF_AFTER_MS,
-        None => Some(other) == node.id() || node.links.is_connected(other, ConnectionClass::Main),
+        None => other == me || node.links.is_connected(other, ConnectionClass::Main),
     };
-    let reach = Reach::judge(&map, &hears, &|other| node.links.is_down(other));
+    let reach = Reach::judge(&map, me, &hears, &|other| node.links.is_down(other));
     if node.router.reach().send_if_modified(|known| std::mem::replace(known, reach) != reach)
         && reach == Reach::CutOff
     {

@@ -1,9 +1,11 @@
-//! A node that starts, or is cut off.
+//! A node that starts, stalls or is cut off.
+
+use std::time::Duration;
 
 use quoring_etcd::internal::HealthCheckResponse;
-use tokio::net::TcpStream;
+use tokio::{net::TcpStream, time::interval};
 
-use super::client::*;
+use super::{client::*, site::revisions};
 use crate::harness::{Cluster, HEAL, Raw, Spec, eventually, host_of};
 
 #[tokio::test]
@@ -52,4 +54,21 @@ async fn a_starting_node_holds_calls_until_it_can_serve() {
     cluster.nodes[0].http().get("/health").await.is(503);
     cluster.nodes[1].start();
     assert_eq!(call.next::<()>().await, Ok(()));
+}
+
+#[tokio::test]
+async fn a_stall_during_a_compaction_ends_no_watch() {
+    let cluster = Cluster::start("etcd-stall", Spec { shards: 1, ..Spec::one() }).await;
+    let (stalled, leader) =
+        (Etcd::plain(cluster.nodes[0].port).await, Etcd::plain(cluster.nodes[1].port).await);
+    let mut watch = until_ok(async || stalled.with("hasleader", "true").watch(watch_of("", 0)).await).await;
+    cluster.nodes[0].pause();
+    // The stall outlasts the deadline of the node's read.
+    let mut pace = interval(Duration::from_secs(1));
+    for _ in 0..8 {
+        pace.tick().await;
+        leader.compact(leader.put("k", "").await.unwrap()).await.unwrap();
+    }
+    cluster.nodes[0].resume();
+    assert_eq!(revisions(&watch.events(8).await), Vec::from_iter(2..10));
 }

@@ -23,6 +23,8 @@ use crate::cluster::{
 pub(crate) const HISTORY_PAGE_BYTES: usize = 512 << 10;
 /// The time beyond its wait in which a shard must answer, or else its watches are told, in milliseconds.
 const ANSWER_TIMEOUT_MS: u32 = 4_000;
+/// The time for a further question before they are told.
+const SECOND_TRY_TIME: Duration = Duration::from_secs(2);
 /// The pause after a failed read.
 const FAILURE_PAUSE: Duration = Duration::from_millis(200);
 
@@ -64,6 +66,10 @@ impl Keyspace {
                     if is_busy { sleep(BUSY_PAUSE).await } else { tokio::task::yield_now().await }
                 }
                 Err(Failure::Refused(Refusal::Compacted(to))) => feed.send_modify(|feed| feed.skip_to(to)),
+                // The read may have failed only because this node has stalled.
+                Err(Failure::Failed(_)) if self.status(Instant::now() + SECOND_TRY_TIME).await.is_ok() => {
+                    sleep(FAILURE_PAUSE).await
+                }
                 Err(failure) => {
                     // A leader that is busy is still a leader.
                     if !matches!(failure, Failure::Failed(Error::Busy(_))) {
