@@ -87,6 +87,12 @@ impl Allowance {
         self.0.queue.try_lock().map(drop).ok().and_then(|()| self.grant(amount))
     }
 
+    /// Takes an amount that a call can do without. It never overdraws the pool.
+    pub(super) fn take_spare(&self, amount: usize) -> Option<Permit> {
+        let is_free = *self.0.pool.used.lock() + amount <= self.0.pool.most;
+        is_free.then(|| self.try_take(amount)).flatten()
+    }
+
     pub(super) async fn wait(&self, amount: usize, deadline: Instant) -> Result<Permit, Problem> {
         if let Some(permit) = self.try_take(amount) {
             return Ok(permit);
@@ -143,6 +149,7 @@ mod tests {
         let fill = |own: &Allowance| std::iter::from_fn(|| own.try_take(1)).collect::<Vec<_>>();
         let (mut of_a, mut of_b) = (fill(&a), fill(&b));
         assert_eq!((of_a.len(), of_b.len()), (800, 160));
+        assert!(pool.allowance().take_spare(100).is_none() && pool.allowance().try_take(100).is_some());
         for _ in 0..1_000 {
             of_a.pop();
             of_a.extend(fill(&a));

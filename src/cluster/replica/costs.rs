@@ -5,10 +5,11 @@ use std::{sync::LazyLock, thread::available_parallelism, time::Duration};
 use bytes::Bytes;
 use quoring_core::{
     additions::{AddedProposal, AnyProposal, Extended::Added},
-    shard::etcd::{Change, Op, Txn},
+    shard::etcd::{Change, Op, Range, Txn},
 };
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::turns::{LONE_WINDOW, Lane, REQUEST_COST};
+use super::turns::{Claim, LONE_WINDOW, Lane, REQUEST_COST};
 
 /// The cost of each further key of a write.
 const KEY_COST: Duration = Duration::from_micros(40);
@@ -17,17 +18,30 @@ const BYTE_COST: Duration = Duration::from_nanos(16);
 /// How the encoded reply of a keyspace begins.
 const ETCD_REPLY: [u8; 2] = [127, 2];
 
-/// Returns the keyspace of an encoded proposal, with its lane and its cost.
-pub(super) fn of_write(command: &[u8]) -> Option<(String, (Lane, Duration))> {
+/// Returns the keyspace of an encoded proposal, and its claim.
+pub(super) fn of_write(command: &[u8]) -> Option<(String, Claim)> {
     let proposal = postcard::from_bytes::<AnyProposal<&str, &[u8]>>(command).ok()?;
     let Added(AddedProposal::Etcd(write) | AddedProposal::WideEtcd(write)) = proposal else { return None };
-    let (lane, keys) = match &write.change {
-        Change::Txn(txn) => (if txn.is_wide() { Lane::WideWrite } else { Lane::Write }, keys_of(txn)),
-        Change::Grant { .. } | Change::Renew(_) | Change::Compact(_) | Change::Age => (Lane::Write, 1),
-        _ => (Lane::WideWrite, 1),
+    let (lane, keys, ranges) = match &write.change {
+        Change::Txn(txn) if txn.is_wide() => (Lane::WideWrite, keys_of(txn), ranges_of(txn)),
+        Change::Txn(txn) => (Lane::Write, keys_of(txn), 0),
+        Change::Grant { .. } | Change::Compact(_) | Change::Age => (Lane::Write, 1, 0),
+        Change::Renew(_) => (Lane::Renewal, 1, 0),
+        Change::Revoke(_) | Change::Expire(_) => (Lane::Ending, 1, 0),
+        _ => (Lane::WideWrite, 1, 0),
     };
     let cost = REQUEST_COST + KEY_COST * keys.saturating_sub(1) + BYTE_COST * command.len() as u32;
-    Some((write.keyspace, (lane, cost)))
+    Some((write.keyspace, Claim { lane, cost, ranges }))
+}
+
+fn ranges_of(txn: &Txn) -> u64 {
+    let of_op = |op: &Op| match op {
+        Op::Range(Range { span, .. }) | Op::Delete { span, .. } => xxh3_64(&span.end),
+        Op::Txn(inner) => ranges_of(inner),
+        _ => 0,
+    };
+    let compared = txn.compare.iter().map(|(span, ..)| xxh3_64(&span.end));
+    txn.success.iter().chain(&txn.failure).map(of_op).chain(compared).fold(0, u64::wrapping_add)
 }
 
 /// Counts the keys of a transaction's longest path.
@@ -37,10 +51,14 @@ fn keys_of(txn: &Txn) -> u32 {
     of_branch(&txn.success).max(of_branch(&txn.failure)).max(txn.compare.len() as u32)
 }
 
+pub(super) fn of_read() -> Claim {
+    Claim { cost: REQUEST_COST / 2, ..Claim::of(Lane::Read) }
+}
+
 /// Returns the turn of a long read. A lone tenant scans on all CPUs.
-pub(super) fn of_scan() -> (Lane, Duration) {
+pub(super) fn of_scan() -> Claim {
     static CPUS: LazyLock<usize> = LazyLock::new(|| available_parallelism().map_or(2, usize::from).max(2));
-    (Lane::Scan, LONE_WINDOW / *CPUS as u32)
+    Claim { cost: LONE_WINDOW / *CPUS as u32, ..Claim::of(Lane::Scan) }
 }
 
 /// Returns the bytes by which the state machine tells its own node the work of a write. They follow the

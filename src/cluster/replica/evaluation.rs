@@ -20,7 +20,7 @@ use super::{
     view::ShardView,
 };
 use crate::{
-    cluster::{consensus::host::Host, rpc::shard::Consistency},
+    cluster::consensus::host::Host,
     runtime::{
         tasks::spawn_blocking,
         trace::{self, Phase},
@@ -70,12 +70,10 @@ pub(super) async fn run_in_turn(
     host: &Host,
     group: &ShardReplica,
     (query, key_range): (&AnyQuery, KeyRange),
-    (read, mut turn): (&etcd::Read, Turn<'_>),
-    consistency: Consistency,
+    (read, turn): (&etcd::Read, Turn<'_>),
     deadline: Instant,
 ) -> Result<Option<AnyReading>, Error> {
     let (began, now) = (Instant::now(), Timestamp(0));
-    turn.has_round = consistency == Consistency::Linearizable;
     if !read.question.is_long()
         && let Some(evaluation) = run_briefly(host, group, key_range, query, now, deadline).await?
     {

@@ -36,7 +36,6 @@ use super::{
     evaluation::{run_in_turn, run_query},
     pages,
     shard::{LocalShards, ShardReplica, unavailable},
-    turns::{Lane, REQUEST_COST},
     view::ShardView,
     waiting,
 };
@@ -93,7 +92,7 @@ pub async fn write(
     let (turns, mut turn, mut admitted) = (&group.holds().turns, None, None);
     match foreign_since.filter(|since| *since >= ClusterVersion::ETCD).and_then(|_| costs::of_write(&command))
     {
-        Some((keyspace, cost)) => turn = Some(turns.take(&keyspace, cost, deadline).await?),
+        Some((keyspace, claim)) => turn = Some(turns.take(&keyspace, claim, deadline).await?),
         None => turns.note_other_write(),
     }
     // A step of a transaction does not wait, because its rows in other shards are locked meanwhile.
@@ -278,10 +277,10 @@ pub(crate) async fn answer(
     if let Added(AddedQuery::Etcd(read)) = query
         && !is_wait
     {
-        tenant = Some((
-            read,
-            group.holds().turns.take(&read.keyspace, (Lane::Read, REQUEST_COST), deadline).await?,
-        ));
+        let mut turn = group.holds().turns.take(&read.keyspace, costs::of_read(), deadline).await?;
+        // A follower's read brings its vote along, and may need no further one.
+        turn.has_round = consistency == Consistency::Linearizable && confirmation.is_none();
+        tenant = Some((read, turn));
     }
     let as_of = match consistency {
         Consistency::Linearizable => {
@@ -348,7 +347,7 @@ pub(crate) async fn answer(
     let AnyReading { mut result, version, is_settled, .. } = match (page, tenant) {
         (Some(query), _) => Box::pin(pages::read((&group, epoch), query, deadline, read)).await?,
         (_, Some(tenant)) => {
-            let reading = run_in_turn(host, &group, (query, key_range), tenant, consistency, deadline);
+            let reading = run_in_turn(host, &group, (query, key_range), tenant, deadline);
             Box::pin(reading).await?.ok_or(Error::WrongShard { epoch })?
         }
         (None, None) => read().await?,

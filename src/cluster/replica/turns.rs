@@ -7,12 +7,12 @@
 //! - Alone, a tenant has a window that keeps the shard busy.
 //! - A *rival* is another tenant whose requests follow each other. Beside rivals, the window is what the
 //!   most modest rival asks for, so each round of the shard has equal work for both. The window is at least
-//!   the time of an idle round, in which the rival would wait anyway.
+//!   a part of an idle round, in which the rival would wait anyway.
 //! - A request cannot be divided. Work that has kept another caller waiting is therefore followed by a rest
 //!   of the same cost.
 //!
 //! For example, A sends 1,000 puts at once, and B keeps 16 under way. On loopback, both then have 16 under
-//! way. With 20 ms between the nodes, A has 200, which fill the time in which B's puts travel.
+//! way. With 20 ms between the nodes, A has 50, which are done while B's puts travel.
 
 use std::{
     collections::BTreeMap,
@@ -30,17 +30,22 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-/// The cost of any request, from its gateway to its answer.
+/// The cost of a small write, from its gateway to its answer.
 pub(super) const REQUEST_COST: Duration = Duration::from_micros(100);
 /// The window of a tenant without a rival.
 pub(super) const LONE_WINDOW: Duration = Duration::from_millis(100);
 /// A smaller window would lose more by small log entries than a rival gains.
 const LEAST_WINDOW: Duration = Duration::from_micros(800);
+/// The part of an idle round that a tenant may fill, as a divisor. Slow CPUs take several times a cost.
+const IDLE_ROUND_DIVISOR: u32 = 4;
 /// The time after an answer in which a tenant's next request is expected. It is twice the time that the
 /// answer took, within these bounds.
 const PRESENCE: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
 /// The longest rest. `etcdctl` waits only 5 s.
 const MAX_TURN_REST: Duration = Duration::from_secs(2);
+/// The work from which a write is heavy, and the number of such ranges that are remembered for a tenant.
+const HEAVY_WORK: Duration = Duration::from_millis(5);
+const HEAVY_RANGES: usize = 32;
 /// The interval at which a waiting request looks whether its rivals have left, or its rest is over.
 const TURN_LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -51,8 +56,36 @@ pub(super) enum Lane {
     Write,
     /// A write whose size does not bound its work.
     WideWrite,
+    /// A wide write whose range has recently taken much work.
+    HeavyWrite,
+    Renewal,
+    /// The end of a lease.
+    Ending,
     /// A read that has turned out to be long.
     Scan,
+}
+
+const LANES: usize = Lane::Scan as usize + 1;
+
+impl Lane {
+    fn writes_unknown_work(self) -> bool {
+        matches!(self, Self::WideWrite | Self::HeavyWrite | Self::Ending)
+    }
+}
+
+/// What a request asks for.
+#[derive(Clone, Copy)]
+pub(super) struct Claim {
+    pub(super) lane: Lane,
+    pub(super) cost: Duration,
+    /// A hash of the ranges of a wide write.
+    pub(super) ranges: u64,
+}
+
+impl Claim {
+    pub(super) const fn of(lane: Lane) -> Self {
+        Self { lane, cost: REQUEST_COST, ranges: 0 }
+    }
 }
 
 /// The turns at one replica.
@@ -73,12 +106,13 @@ struct State {
 }
 
 struct Tenant {
-    queues: Arc<[Queue; 4]>,
-    lanes: [Account; 4],
+    queues: Arc<[Queue; LANES]>,
+    lanes: [Account; LANES],
     /// The cost of its requests that wait or run.
     demand: Duration,
     present_until: Instant,
     is_rival: bool,
+    heavy_ranges: Vec<u64>,
 }
 
 #[derive(Default)]
@@ -97,8 +131,15 @@ struct Account {
 
 impl Tenant {
     fn new(now: Instant) -> Self {
-        let lanes = [Account { running: Duration::ZERO, expected: Duration::ZERO, rests_until: now }; 4];
-        Self { queues: Arc::default(), lanes, demand: Duration::ZERO, present_until: now, is_rival: false }
+        let lanes = [Account { running: Duration::ZERO, expected: Duration::ZERO, rests_until: now }; LANES];
+        Self {
+            queues: Arc::default(),
+            lanes,
+            demand: Duration::ZERO,
+            present_until: now,
+            is_rival: false,
+            heavy_ranges: Vec::new(),
+        }
     }
 
     fn is_present(&self, now: Instant) -> bool {
@@ -123,8 +164,7 @@ impl State {
 pub(super) struct Turn<'t> {
     turns: &'t Turns,
     name: Arc<str>,
-    lane: Lane,
-    cost: Duration,
+    claim: Claim,
     /// What it has taken of the window, once it runs.
     taken: Option<Duration>,
     began: Instant,
@@ -146,7 +186,7 @@ impl Turns {
     pub(super) async fn take(
         &self,
         name: &str,
-        (lane, cost): (Lane, Duration),
+        mut claim: Claim,
         deadline: Instant,
     ) -> Result<Turn<'_>, Error> {
         let began = Instant::now();
@@ -157,21 +197,23 @@ impl Turns {
                 name.into()
             });
             let tenant = tenants.entry(name.clone()).or_insert_with(|| Tenant::new(began));
-            (tenant.is_rival, tenant.demand) = (tenant.is_present(began), tenant.demand + cost);
+            (tenant.is_rival, tenant.demand) = (tenant.is_present(began), tenant.demand + claim.cost);
+            if claim.lane == Lane::WideWrite && tenant.heavy_ranges.contains(&claim.ranges) {
+                claim.lane = Lane::HeavyWrite;
+            }
             (name, tenant.queues.clone())
         };
         let mut turn = Turn {
             turns: self,
             name,
-            lane,
-            cost,
+            claim,
             taken: None,
             began,
             began_idle: false,
             has_round: true,
             work: None,
         };
-        let queue = &queues[lane as usize];
+        let queue = &queues[claim.lane as usize];
         if queue.head.try_lock().is_ok() && turn.begin() {
             return Ok(turn);
         }
@@ -192,13 +234,15 @@ impl Turn<'_> {
     /// Begins the request if the rule allows that.
     fn begin(&mut self) -> bool {
         let (mut state, now) = (self.turns.state.lock(), Instant::now());
-        let round = state.idle_rounds[usize::from(self.lane != Lane::Read)].unwrap_or_default();
-        let least = round.clamp(LEAST_WINDOW, LONE_WINDOW);
+        let round = state.idle_rounds[usize::from(self.claim.lane != Lane::Read)]
+            .or(state.idle_rounds[1])
+            .unwrap_or_default();
+        let least = (round / IDLE_ROUND_DIVISOR).clamp(LEAST_WINDOW, LONE_WINDOW);
         let modest = state.others(&self.name, now).filter(|it| it.is_rival).map(|it| it.demand).min();
         let window = modest.map_or(LONE_WINDOW, |demand| demand.clamp(least, LONE_WINDOW));
         let Some(tenant) = state.tenants.get_mut(&self.name) else { return true };
-        let account = &mut tenant.lanes[self.lane as usize];
-        let cost = self.cost + account.expected;
+        let account = &mut tenant.lanes[self.claim.lane as usize];
+        let cost = self.claim.cost + account.expected;
         if now + window < account.rests_until
             || (!account.running.is_zero() && account.running + cost > window)
         {
@@ -221,29 +265,42 @@ impl Drop for Turn<'_> {
         let (mut state, now) = (self.turns.state.lock(), Instant::now());
         let took = now - self.began;
         state.running -= usize::from(self.taken.is_some());
-        if let Some((work, round)) =
-            self.work.filter(|_| self.has_round).zip(state.idle_rounds.get_mut(self.lane as usize))
+        let was_alone = self.began_idle && state.running == 0;
+        let kind = match self.claim.lane {
+            Lane::Read => Some(0),
+            Lane::Write | Lane::WideWrite | Lane::Renewal => Some(1),
+            _ => None,
+        };
+        if let Some((_, round)) = self
+            .work
+            .filter(|work| self.has_round && *work < HEAVY_WORK)
+            .zip(kind.map(|at| &mut state.idle_rounds[at]))
         {
             // Only an idle shard shows that its rounds have become longer, and one election does not.
-            let most = round.map(|old| if self.began_idle { 2 * old.max(LEAST_WINDOW) } else { old });
-            *round = Some(took.saturating_sub(work).min(most.unwrap_or(took)));
+            let most = round.map(|old| if was_alone { 2 * old.max(LEAST_WINDOW) } else { old });
+            *round = Some(took.min(most.unwrap_or(took)));
         }
         let was_in_the_way = state.others(&self.name, now).next().is_some()
-            | (self.lane == Lane::WideWrite && self.turns.has_other_writes.swap(false, Relaxed));
+            | (self.claim.lane.writes_unknown_work() && self.turns.has_other_writes.swap(false, Relaxed));
         let Some(tenant) = state.tenants.get_mut(&self.name) else { return };
-        tenant.demand -= self.cost;
+        tenant.demand -= self.claim.cost;
         tenant.present_until = tenant.present_until.max(now + (2 * took).clamp(PRESENCE[0], PRESENCE[1]));
-        let account = &mut tenant.lanes[self.lane as usize];
+        let account = &mut tenant.lanes[self.claim.lane as usize];
         account.running -= self.taken.unwrap_or_default();
         if let Some(work) = self.work {
-            if self.lane == Lane::WideWrite {
+            if self.claim.lane.writes_unknown_work() {
                 account.expected = work.max(account.expected / 2);
+            }
+            if matches!(self.claim.lane, Lane::WideWrite | Lane::HeavyWrite) {
+                tenant.heavy_ranges.retain(|ranges| *ranges != self.claim.ranges);
+                tenant.heavy_ranges.splice(..0, (work >= HEAVY_WORK).then_some(self.claim.ranges));
+                tenant.heavy_ranges.truncate(HEAVY_RANGES);
             }
             if was_in_the_way {
                 account.rests_until = (account.rests_until.max(now) + work).min(now + MAX_TURN_REST);
             }
         }
-        tenant.queues[self.lane as usize].freed.notify_one();
+        tenant.queues[self.claim.lane as usize].freed.notify_one();
     }
 }
 
@@ -257,14 +314,14 @@ mod tests {
     /// Takes the turns that need no wait.
     fn take<'t>(turns: &'t Turns, name: &str, lane: Lane, most: usize) -> Vec<Turn<'t>> {
         let deadline = Instant::now() + Duration::from_secs(60);
-        std::iter::from_fn(|| turns.take(name, (lane, REQUEST_COST), deadline).now_or_never()?.ok())
+        std::iter::from_fn(|| turns.take(name, Claim::of(lane), deadline).now_or_never()?.ok())
             .take(most)
             .collect()
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_flood_gets_what_is_idle_or_as_much_as_its_rival() {
-        for (round_ms, beside_rival) in [(1, 16), (20, 200)] {
+        for (round_ms, beside_rival) in [(1, 16), (20, 50)] {
             let turns = Turns::default();
             let flood = || take(&turns, "a", Lane::Write, usize::MAX).len();
             let first = take(&turns, "b", Lane::Write, 1).remove(0);
@@ -283,11 +340,13 @@ mod tests {
     async fn only_work_that_was_in_the_way_needs_a_rest() {
         let (turns, second) = (Turns::default(), Duration::from_secs(1));
         let wide = |most| take(&turns, "a", Lane::WideWrite, most);
-        wide(1).remove(0).finish(second);
+        (0..2).for_each(|_| wide(1).remove(0).finish(second));
         assert_eq!(wide(9).len(), 1);
         turns.note_other_write();
         wide(1).remove(0).finish(second);
         assert_eq!((wide(9).len(), take(&turns, "a", Lane::Write, 9).len()), (0, 9));
+        let other_range = Claim { ranges: 1, ..Claim::of(Lane::WideWrite) };
+        assert!(turns.take("a", other_range, Instant::now() + second).now_or_never().is_some());
         advance(second).await;
         let slow = wide(1).remove(0);
         advance(second).await;

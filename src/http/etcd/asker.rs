@@ -19,15 +19,13 @@ use super::{
 };
 use crate::{
     cluster::router::{Consistency, etcd::Failure},
-    http::limits::BACKEND_GRACE,
+    http::limits::{BACKEND_GRACE, MAX_ETCD_CALL_TIME},
 };
 
 /// The first room for the answer to a range. A usual page of Kubernetes fits with its values.
 const WIDE_ROOM_BYTES: usize = 2 << 20;
 /// How long a call without a deadline waits for its turn.
 const DEFAULT_ETCD_PATIENCE: Duration = Duration::from_secs(60);
-/// The most that is kept of a client's time, so that it still waits when it is told what became of its call.
-const STATUS_TIME: Duration = Duration::from_secs(1);
 /// The pause before a busy shard is asked again.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -43,34 +41,49 @@ pub(super) struct Asker<'c, 'o> {
     pub(super) call: &'c Call<'c>,
     pub(super) outbox: &'c mut Outbox<'o>,
     pub(super) request_bytes: usize,
+    /// Whether each request runs to its end, however soon the client gives up.
+    pub(super) is_thorough: bool,
     /// Whether the call may have changed the keyspace.
     pub(super) is_change: bool,
 }
 
 impl<'c, 'o> Asker<'c, 'o> {
     pub(super) fn new(call: &'c Call<'c>, outbox: &'c mut Outbox<'o>) -> Self {
-        Self { call, outbox, request_bytes: 0, is_change: false }
+        Self { call, outbox, request_bytes: 0, is_thorough: false, is_change: false }
     }
 
     /// Waits for the keyspace's turn, and asks the shard with more and more room until the answer fits. A
     /// read that `may_be_large` begins with much room if that is free, which saves a round trip.
     pub(super) async fn ask(&mut self, ask: &Ask, may_be_large: bool) -> Result<Answer, Status> {
         let (call, share, now) = (self.call, &self.call.share, Instant::now());
-        let end = call.deadline.map(|end| end - ((end - now) / 10).min(STATUS_TIME));
-        let end = end.unwrap_or(now + call.timeout.max(DEFAULT_ETCD_PATIENCE));
+        let (end, time) = match self.is_thorough {
+            true => (None, call.timeout.max(MAX_ETCD_CALL_TIME)),
+            false => (call.last_moment(), call.timeout),
+        };
+        let end = end.unwrap_or(now + time.max(DEFAULT_ETCD_PATIENCE));
         // A write that began just before its deadline would have an unknown outcome.
-        let last_turn = end - (end - now).min(call.timeout) / 4;
+        let last_turn = end - (end - now).min(time) / 4;
+        let bytes = self.request_bytes.max(MIN_ETCD_WRITE_BYTES);
         let (turns, weight) = match ask {
-            Ask::Txn(txn, _) if !txn.writes() => (&share.reads, 1),
+            _ if may_be_large => (&share.wide_reads, 1),
             Ask::Read(_) => (&share.reads, 1),
-            _ => (&share.write_bytes, self.request_bytes.max(MIN_ETCD_WRITE_BYTES)),
+            Ask::Txn(txn, _) if !txn.writes() => (&share.reads, 1),
+            Ask::Txn(txn, _) if txn.is_wide() => (&share.wide_write_bytes, bytes),
+            _ => (&share.write_bytes, bytes),
         };
         let Outbox { sink, memory, .. } = &mut *self.outbox;
-        *memory = may_be_large.then(|| share.responses.try_take(WIDE_ROOM_BYTES + SENDING_BYTES)).flatten();
+        let wide_bytes = WIDE_ROOM_BYTES + SENDING_BYTES;
+        let at_once = || share.rooms.take_spare(wide_bytes).zip(share.responses.try_take(wide_bytes));
+        let mut list;
+        (list, *memory) = may_be_large.then(at_once).flatten().unzip();
         let mut room = if memory.is_some() { WIDE_ROOM_BYTES } else { FREE_ANSWER_BYTES };
         loop {
             let wait = async {
                 if room > FREE_ANSWER_BYTES && memory.is_none() {
+                    // A list that has needed more room keeps its place, or its first scan would be wasted.
+                    if list.is_none() {
+                        list = Some(share.rooms.wait(room + SENDING_BYTES, last_turn).await?);
+                    }
                     *memory = Some(share.responses.wait(room + SENDING_BYTES, last_turn).await?);
                 }
                 Ok::<_, Status>(turns.wait(weight, last_turn).await?)
@@ -81,7 +94,7 @@ impl<'c, 'o> Asker<'c, 'o> {
                 turn = wait => turn?,
                 () = sink.client_gone() => return Err(Status::GONE),
             };
-            let deadline = end.min(Instant::now() + call.timeout);
+            let deadline = end.min(Instant::now() + time);
             let answer = timeout_at(deadline + BACKEND_GRACE, send(call, ask.clone(), room, deadline)).await;
             drop(turn);
             match answer.map_err(|_| Status::TIMED_OUT)? {

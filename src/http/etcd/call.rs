@@ -13,8 +13,8 @@ use tokio::time::Instant;
 
 use super::{method::Method, share::Share, status::Status};
 use crate::http::{
-    audit::record::Audit, context::Gateway, keyspace_tokens::only_keyspace, quotas::account::Account,
-    routing::access, server::signals::ClientConnection,
+    audit::record::Audit, context::Gateway, error::Kind, keyspace_tokens::only_keyspace,
+    quotas::account::Account, routing::access, server::signals::ClientConnection,
 };
 
 /// The keyspace of a client that has neither a token nor a certificate.
@@ -24,6 +24,8 @@ pub(super) const RAFT_TERM: u64 = 1;
 /// The version of etcd whose API is served. Kubernetes chooses its features by it, and kubeadm has a lowest
 /// one.
 pub(super) const ETCD_VERSION: &str = "3.5.30";
+/// The most that is kept of a client's time, so that it still waits when it is told what became of its call.
+const STATUS_TIME: Duration = Duration::from_secs(1);
 
 pub(super) struct Call<'c> {
     pub(super) gateway: &'c Gateway,
@@ -31,6 +33,8 @@ pub(super) struct Call<'c> {
     pub(super) audit: &'c Audit,
     pub(super) method: Method,
     pub(super) caller: Caller,
+    /// Whether the caller has logged in, and can do so again.
+    pub(super) has_login: bool,
     pub(super) share: Arc<Share>,
     /// Whether a change of `keyspace_certificates` may send the client to another keyspace.
     pub(super) follows_rules: bool,
@@ -44,6 +48,11 @@ pub(super) struct Call<'c> {
 }
 
 impl Call<'_> {
+    /// Returns when the call has to end, if its client has a deadline.
+    pub(super) fn last_moment(&self) -> Option<Instant> {
+        self.deadline.map(|end| end - ((end - Instant::now()) / 10).min(STATUS_TIME))
+    }
+
     pub(super) fn header(&self, revision: Revision) -> ResponseHeader {
         let (cluster_id, member_id) = (self.share.cluster_id, self.node.0);
         ResponseHeader { cluster_id, member_id, revision, raft_term: RAFT_TERM }
@@ -53,6 +62,7 @@ impl Call<'_> {
     pub(super) fn authorize(&self, right: DataRight) -> Result<Option<Arc<Account>>, Status> {
         let (mut caller, table) = (self.caller.clone(), &self.share.table);
         access::renew(self.gateway, &mut caller).map_err(|problem| match self.caller.token() {
+            Some(_) if self.has_login && problem.kind == Kind::Unauthorized => Status::WRONG_TOKEN,
             Some(_) => Status::from(problem),
             None => Status::UNAVAILABLE.because("the cluster has begun to require tokens"),
         })?;

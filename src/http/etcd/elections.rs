@@ -47,6 +47,7 @@ const DEFAULT_LOCK_TTL: i64 = 60;
 const LOCK_RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// How long a waiter that has left tries to delete its key.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(60);
+const EXPIRED: &str = "mutex: session is expired";
 
 /// Answers a unary call.
 pub(super) async fn answer(asker: &mut Asker<'_, '_>, request: Bytes) -> Result<Message, Status> {
@@ -96,6 +97,8 @@ async fn contend(asker: &mut Asker<'_, '_>, request: CampaignRequest) -> Result<
     let write = Txn::new(Vec::new(), vec![put(&key, &value, lease), get(&key), oldest(&name, 0)], Vec::new());
     let is_absent = (one(&key), Relation::Equal, Operand::CreateRevision(0));
     write.check()?;
+    // A write that the deadline had cut off could leave a key that nobody withdraws.
+    asker.is_thorough = true;
     audit(call, &write, None);
     asker.announce().await?;
     if request.lease == 0 {
@@ -144,8 +147,15 @@ async fn wait(asker: &mut Asker<'_, '_>, name: &[u8], own: &Entry) -> Result<Rev
             let Found { revision, entries: [present, before], .. } = insist(asker, &look).await?;
             match (before, present) {
                 (Some(before), _) => drop(next_events(asker, one(&before.key), revision).await?),
-                (None, Some(it)) if it.record.create_revision == created => return Ok(revision),
-                (None, _) => return Err(Status::FAILED.because("mutex: session is expired")),
+                (None, Some(it)) if it.record.place == own.record.place => return Ok(revision),
+                // Another call with this lease may have taken the key over, and may still withdraw it.
+                (None, _) => {
+                    let mut same = Put::default();
+                    (same.key, same.keeps_value, same.keeps_lease) = (own.key.clone(), true, true);
+                    let claim = only_if(&own.key, Operand::CreateRevision(created), Op::Put(same));
+                    let Found { revision, succeeded, .. } = run(asker, claim).await?;
+                    return succeeded.then_some(revision).ok_or(Status::FAILED.because(EXPIRED));
+                }
             }
         }
     };
@@ -293,6 +303,8 @@ fn get(key: &Bytes) -> Op {
 fn put(key: &Bytes, value: &Bytes, lease: i64) -> Op {
     let mut put = Put::default();
     (put.key, put.value, put.lease) = (key.clone(), value.clone(), lease);
+    // A key without a lease would lead for ever.
+    put.keeps_lease = lease == 0;
     Op::Put(put)
 }
 

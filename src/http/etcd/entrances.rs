@@ -52,7 +52,15 @@ async fn serve_http(service: Arc<Service>, client: ClientConnection, request: Re
     let path = ETCD_JSON_PATHS.iter().find_map(|start| head.uri.path().strip_prefix(start));
     let (method, request, answer) = match path.map(json::route) {
         Some(Some(route)) if head.method == hyper::Method::POST => route,
-        Some(None) => return refusal(&not_served(), false),
+        Some(None)
+            if matches!(
+                path.and_then(|it| it.split('/').next()),
+                Some("auth" | "cluster" | "maintenance")
+            ) =>
+        {
+            return refusal(&not_served(), false);
+        }
+        Some(None) => return refusal(&Status::NOT_FOUND.because("Not Found"), false),
         None if head.method.is_safe() => {
             // Patroni sends a body.
             let read =

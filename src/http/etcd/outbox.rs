@@ -21,12 +21,7 @@ use super::{
 };
 use crate::{
     cluster::router::{Consistency, etcd::Notice},
-    http::{
-        allowance::Permit,
-        limits::{MAX_ETCD_CALL_TIME, WRITE_STALL_TIMEOUT},
-        quotas::account::Account,
-        server::piece::Piece,
-    },
+    http::{allowance::Permit, limits::WRITE_STALL_TIMEOUT, quotas::account::Account, server::piece::Piece},
 };
 
 /// The size of an answer that needs no reservation. The number of calls limits such answers.
@@ -67,13 +62,15 @@ pub(super) struct Outbox<'c> {
     pub(super) memory: Option<Memory>,
     /// Whether a replica that does not lead may be asked for missing values.
     pub(super) consistency: Consistency,
+    /// How long it waits for memory, if its client has a deadline.
+    pub(super) deadline: Option<Instant>,
 }
 
 impl<'c> Outbox<'c> {
     pub(super) fn new(share: &'c Share, is_stream: bool, sink: Sink) -> Self {
         let (piece, released, is_torn, permit, memory) = Default::default();
         let consistency = Consistency::Linearizable;
-        Self { share, is_stream, sink, piece, released, is_torn, permit, memory, consistency }
+        Self { share, is_stream, sink, piece, released, is_torn, permit, memory, consistency, deadline: None }
     }
 
     fn part(&self) -> &'c Part {
@@ -189,7 +186,13 @@ impl<'c> Outbox<'c> {
             None => {
                 // Calls that held memory while they waited for more would wait for each other.
                 self.memory = None;
-                self.memory = Some(self.part().wait(bytes, Instant::now() + WRITE_STALL_TIMEOUT).await?);
+                let (part, deadline) =
+                    (self.part(), self.deadline.unwrap_or(Instant::now() + WRITE_STALL_TIMEOUT));
+                self.memory = Some(tokio::select! {
+                    biased;
+                    memory = part.wait(bytes, deadline) => memory?,
+                    () = self.sink.client_gone() => return Err(Status::GONE),
+                });
             }
         }
         Ok(())
@@ -286,7 +289,8 @@ async fn fetch(share: &Share, slots: &mut [Slot], consistency: Consistency) -> R
     }
     let _turn = share.reads.wait(1, Instant::now() + WRITE_STALL_TIMEOUT).await?;
     let question = Question::Values(batch.iter().map(|slot| slot.place).collect());
-    let deadline = Instant::now() + MAX_ETCD_CALL_TIME;
+    // A failure would tear the answer, so this read waits longer for its turn than others.
+    let deadline = Instant::now() + WRITE_STALL_TIMEOUT;
     let read = |consistency| {
         Box::pin(share.keyspace.read(question.clone(), VALUE_BATCH_BYTES, consistency, deadline))
     };

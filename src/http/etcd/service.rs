@@ -259,6 +259,7 @@ impl Service {
             audit,
             method,
             caller,
+            has_login: if_unknown.code == Code::Unauthenticated,
             share,
             follows_rules,
             node: router.me(),

@@ -50,6 +50,8 @@ const ETCD_WRITE_BYTES: (u64, RangeInclusive<usize>) = (128, 5 << 20..=16 << 20)
 pub(super) const MIN_ETCD_WRITE_BYTES: usize = 8 << 10;
 /// A node's reads that are at their shards.
 const MAX_ETCD_READS: usize = 1_024;
+/// Its renewals of leases that are at their shards.
+const MAX_ETCD_RENEWALS: usize = 2_048;
 /// Its streams that read history for themselves.
 const MAX_ETCD_BACKLOG_READS: usize = 16;
 /// Its streams that have taken events, and wait for their memory.
@@ -61,7 +63,7 @@ const MAX_ETCD_SNAPSHOTS: usize = 3;
 pub(super) struct Shares {
     by_name: RwLock<BTreeMap<String, Arc<Share>>>,
     made: AtomicUsize,
-    pools: [Arc<Pool>; 10],
+    pools: [Arc<Pool>; 14],
     snapshots: Arc<Semaphore>,
 }
 
@@ -77,9 +79,13 @@ impl Default for Shares {
             Pool::new(by_memory(ETCD_STREAMS), "streams"),
             Pool::new(by_memory(ETCD_WATCH_UNITS), "watches"),
             Pool::new(by_memory(ETCD_WRITE_BYTES), "bytes of writes"),
+            Pool::new(by_memory(ETCD_WRITE_BYTES) / 4, "bytes of writes with ranges"),
+            Pool::new(MAX_ETCD_RENEWALS, "renewals"),
             Pool::new(MAX_ETCD_READS, "reads"),
+            Pool::new(MAX_ETCD_READS / 2, "reads of ranges"),
             Pool::new(MAX_ETCD_BACKLOG_READS, "reads of history"),
             Pool::new(MAX_UNRESERVED_NOTICES, "streams that wait for memory"),
+            Pool::new(part(RESPONSE_BUDGET) / 2, "bytes for lists"),
             Pool::new(part(BODY_BUDGET), "bytes of requests"),
             Pool::new(part(RESPONSE_BUDGET), "bytes of answers"),
             Pool::new(part(EVENT_BUDGET), "bytes of events"),
@@ -101,8 +107,22 @@ impl Shares {
         if shares.len() >= MAX_NODE_KEYSPACES {
             return Err(Status::BUSY.because("too many keyspaces use this node"));
         }
-        let [calls, streams, watches, write_bytes, reads, backlog_reads, notices, bodies, responses, events] =
-            self.pools.each_ref().map(Pool::allowance);
+        let [
+            calls,
+            streams,
+            watches,
+            write_bytes,
+            wide_write_bytes,
+            renewals,
+            reads,
+            wide_reads,
+            backlog_reads,
+            notices,
+            rooms,
+            bodies,
+            responses,
+            events,
+        ] = self.pools.each_ref().map(Pool::allowance);
         let part = |own, node: &MemoryBudget| Part {
             own,
             node: node.clone(),
@@ -120,9 +140,13 @@ impl Shares {
                 streams,
                 watches,
                 write_bytes,
+                wide_write_bytes,
+                renewals,
                 reads,
+                wide_reads,
                 backlog_reads,
                 notices,
+                rooms,
                 snapshots: [Arc::new(Semaphore::new(1)), self.snapshots.clone()],
                 bodies: part(bodies, &gateway.body_memory),
                 responses: part(responses, &gateway.response_memory),
@@ -148,7 +172,13 @@ pub(super) struct Share {
     pub(super) reads: Allowance,
     pub(super) backlog_reads: Allowance,
     pub(super) notices: Allowance,
+    /// The part of `responses` for lists that wait at their shard. The rest stays for answers that are ready.
+    pub(super) rooms: Allowance,
     pub(super) write_bytes: Allowance,
+    /// Calls with ranges can wait long at their shard, so they have places of their own, as renewals do.
+    pub(super) wide_write_bytes: Allowance,
+    pub(super) wide_reads: Allowance,
+    pub(super) renewals: Allowance,
     /// The keyspace's turn to send a snapshot, and the node's.
     pub(super) snapshots: [Arc<Semaphore>; 2],
     pub(super) bodies: Part,

@@ -22,7 +22,7 @@ use super::{
     method::Method,
     outbox::{Outbox, SENDING_BYTES},
     requests,
-    share::{MIN_ETCD_WRITE_BYTES, Share},
+    share::Share,
     snapshot,
     status::Status,
     waiter,
@@ -99,7 +99,7 @@ async fn keep_alive(call: &Call<'_>, mut inbox: Inbox<'_>, outbox: &mut Outbox<'
             ids.push(LeaseKeepAliveRequest::decode(request)?.id);
         }
         let deadline = Instant::now() + call.timeout;
-        let turn = call.share.write_bytes.wait(ids.len() * MIN_ETCD_WRITE_BYTES, deadline).await?;
+        let turn = call.share.renewals.wait(ids.len(), deadline).await?;
         let renew = |id| call.share.keyspace.write(Change::Renew(id), 0, deadline).boxed();
         let renewals: Vec<_> = ids.iter().copied().map(renew).collect();
         let answers = join_all(renewals).await;

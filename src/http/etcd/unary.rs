@@ -59,6 +59,7 @@ pub(super) async fn serve(call: &Call<'_>, inbox: Inbox<'_>, outbox: &mut Outbox
     call.audit.finish(StatusCode::OK).await;
     account.iter().for_each(|account| account.charge(message.length()));
     let is_change = asker.is_change;
+    outbox.deadline = call.last_moment();
     match outbox.add(message).await {
         // Any other status would say that nothing has changed.
         Err(status) if is_change => Err(Status::TIMED_OUT.because(status.cause)),

@@ -67,11 +67,16 @@ async fn an_observer_sees_each_leader_and_only_the_leader_proclaims() {
     assert_eq!(etcd.call::<()>(&method("Leader"), &name).await.unwrap_err().message, "election: no leader");
     let mut observer = begin(&etcd, &method("Observe"), &name).await;
     // The answer has the fields of a put's.
-    let mut observed = async || observer.next::<PutResponse>().await.unwrap().prev_kv.unwrap().value;
+    let mut observed = async || {
+        observer.next::<PutResponse>().await.unwrap().prev_kv.filter(|it| it.lease != 0).unwrap().value
+    };
     let first: CampaignResponse = etcd.call(&method("Campaign"), &request(0, "ann")).await.unwrap();
     assert_eq!(observed().await, "ann");
     let mut second = begin(&etcd, &method("Campaign"), &request(0, "bob")).await;
-    let claim = ProclaimRequest { leader: first.leader, value: bytes("still ann") };
+    let claim = ProclaimRequest {
+        leader: first.leader.map(|it| LeaderKey { lease: 0, ..it }),
+        value: bytes("still ann"),
+    };
     for (call, value) in [("Proclaim", "still ann"), ("Resign", "bob")] {
         etcd.call::<()>(&method(call), &claim).await.unwrap();
         assert_eq!(observed().await, value);

@@ -126,14 +126,15 @@ async fn a_plain_node_serves_only_grpc_clients_and_only_from_version_12() {
         None
     );
     cluster.change_settings(&json!({ "allowed_origins": ["https://allowed.example"] })).await;
-    for (name, value, status) in [
-        ("origin", "https://page.example", 403),
-        ("origin", "https://allowed.example", 403),
-        ("sec-fetch-site", "same-origin", 403),
-        ("host", "rebound.example", 421),
+    for (name, value) in [
+        ("origin", "https://page.example"),
+        ("origin", "https://allowed.example"),
+        ("sec-fetch-site", "same-origin"),
     ] {
-        node.post("/v3/kv/put", &json!({ "key": "cGFnZQ==" })).header(name, value).await.is(status);
+        node.post("/v3/kv/put", &json!({ "key": "cGFnZQ==" })).header(name, value).await.is(403);
     }
+    let rebound = "POST /v3/kv/range HTTP/1.1\r\nhost: rebound.example\r\n\r\n";
+    assert_eq!(Raw::connect(node.port).await.send(rebound).await.read_status().await, 421);
     assert_eq!(etcd.get("page").await, Ok(None));
 
     // A connection of gRPC outlasts two idle ones of HTTP.
