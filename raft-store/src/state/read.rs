@@ -175,8 +175,9 @@ impl View {
     }
 
     /// Works as [`View::scan`], and keeps no block in the cache. A block that is read only for a
-    /// snapshot would displace those in use.
-    pub(super) fn scan_uncached(&self, from: &[u8], to: Option<&[u8]>) -> Scan<'_> {
+    /// snapshot would displace those in use. It is not for programs.
+    #[doc(hidden)]
+    pub fn scan_uncached(&self, from: &[u8], to: Option<&[u8]>) -> Scan<'_> {
         let mut read = scan_options(self.space.id, from, to);
         read.fill_cache(false);
         self.scan_with(read)

@@ -45,5 +45,8 @@ pub(super) fn view_of(
         views.add(group.id(), *id, group.reader().view().map_err(unavailable)?, MAX_LIST_VIEWS);
     }
     let lost = || Error::Refused("the list has lost its view, as after a change of leader; ask again".into());
-    Ok(Some(ShardView::over(views.get(group.id(), *id).ok_or_else(lost)?)))
+    let mut view = ShardView::over(views.get(group.id(), *id).ok_or_else(lost)?);
+    // An export would fill the whole cache with blocks that nobody reads again.
+    view.fills_cache = !matches!(query, AnyQuery::Added(AddedQuery::Etcd(_)));
+    Ok(Some(view))
 }

@@ -65,6 +65,8 @@ pub struct ShardView {
     budget: Option<ScanBudget>,
     /// Whether a bounded view may read from files. If not, a read that needs them exhausts the budget.
     uses_files: bool,
+    /// Whether its unbounded scans keep blocks in the cache.
+    pub(super) fills_cache: bool,
 }
 
 impl ShardView {
@@ -76,7 +78,12 @@ impl ShardView {
     /// Returns a view of the current state whose scans and lookups stop when they become many, for use on
     /// threads that must not be blocked.
     pub fn bounded(reader: &raft_store::Reader) -> Result<Self, StoreError> {
-        Ok(Self { view: reader.view()?, budget: Some(ScanBudget::new()), uses_files: true })
+        Ok(Self {
+            view: reader.view()?,
+            budget: Some(ScanBudget::new()),
+            uses_files: true,
+            fills_cache: true,
+        })
     }
 
     /// Works as [`Self::bounded`], but only lookups that the store's memory answers are within the budget.
@@ -85,7 +92,7 @@ impl ShardView {
     }
 
     pub(super) fn over(view: View) -> Self {
-        Self { view, budget: None, uses_files: true }
+        Self { view, budget: None, uses_files: true, fills_cache: true }
     }
 
     /// Returns whether a read of a bounded view has ended early: its results must not be used then.
@@ -132,7 +139,8 @@ impl view::View for ShardView {
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fatal> {
         match &self.budget {
             Some(budget) => self.scan_within(budget, from, to, visit),
-            None => walk(self.view.scan(from, Some(to)), visit),
+            None if self.fills_cache => walk(self.view.scan(from, Some(to)), visit),
+            None => walk(self.view.scan_uncached(from, Some(to)), visit),
         }
     }
 

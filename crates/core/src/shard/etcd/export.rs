@@ -6,24 +6,53 @@
 
 use std::ops::ControlFlow::{Break, Continue};
 
+use bytes::Bytes;
+
 use super::{
-    answer::{Answer, Entry, Record, Refusal, Stop, require},
+    answer::{Answer, Entry, Place, Record, Refusal, Stop, require},
     draft::Draft,
     layout::{self, Kind},
     request::Export,
 };
+use crate::shard::cell;
 
 /// The keys that one part looks at.
 const EXPORT_PART_KEYS: usize = 32_768;
+/// The bytes of replaced values after which a scan seeks the next present one.
+const SKIPPED_VALUE_BYTES: usize = 16 << 10;
 
 impl Draft<'_> {
+    /// Reads values by scans, because neighbours share their blocks, and no cache keeps those.
+    fn ascending_values(&self, places: &[Place]) -> Result<Vec<Bytes>, Stop> {
+        let (mut values, all) = (Vec::with_capacity(places.len()), self.row.cell(Kind::Value));
+        while let Some(first) = places.get(values.len()) {
+            let (before, mut skipped) = (values.len(), 0);
+            self.scan(all.clone().place(*first), all.clone().end(), &mut |column, encoded| {
+                skipped += encoded.len();
+                if str::from_utf8(&column[1..]).ok().and_then(layout::read_place)
+                    == Some(places[values.len()])
+                {
+                    values.push(Bytes::copy_from_slice(cell::read(encoded)?.1));
+                    skipped = 0;
+                }
+                Ok(if values.len() < places.len() && skipped < SKIPPED_VALUE_BYTES {
+                    Continue(())
+                } else {
+                    Break(())
+                })
+            })?;
+            require(values.len() > before, Refusal::Compacted(self.head.compacted))?;
+        }
+        Ok(values)
+    }
+
     pub(super) fn export(&self, part: &Export) -> Result<Answer, Stop> {
         let (revision, from, after, until) = match part {
             Export::Origin => {
                 let leases = self.lease_records()?.iter().map(|lease| (lease.id, lease.ttl)).collect();
                 return Ok(Answer::Origin(self.revision(), leases));
             }
-            Export::Values(places) => return self.values(places).map(Answer::Values),
+            Export::Values(places) => return self.ascending_values(places).map(Answer::Values),
             Export::Records { revision, from, after, until } => (*revision, from, *after, *until),
         };
         require(revision <= self.head.revision, Refusal::FutureRevision)?;

@@ -222,7 +222,7 @@ pub enum Export {
     Origin,
     /// `Records`. The keys of a revision from `from` on, whose places are in `(after, until]`.
     Records { revision: Revision, from: Bytes, after: Place, until: Place },
-    /// `Values`.
+    /// `Values`. The places ascend, and the caller bounds their bytes.
     Values(Vec<Place>),
 }
 
