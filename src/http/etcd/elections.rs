@@ -101,6 +101,7 @@ async fn contend(asker: &mut Asker<'_, '_>, request: CampaignRequest) -> Result<
     asker.is_thorough = true;
     audit(call, &write, None);
     asker.announce().await?;
+    check_client(asker)?;
     if request.lease == 0 {
         asker.ask(&Ask::Write(Change::Grant { id: lease, ttl: DEFAULT_LOCK_TTL }), false).boxed().await?;
     }
@@ -111,6 +112,7 @@ async fn contend(asker: &mut Asker<'_, '_>, request: CampaignRequest) -> Result<
         let has_waited =
             !matches!(at_creation, Ok(Found { entries: [Some(first), _], .. }) if first.key == key);
         if has_waited || own.value.as_ref() != Some(&value) {
+            check_client(asker)?;
             found = run(asker, write).await?;
         }
     }
@@ -166,7 +168,13 @@ async fn wait(asker: &mut Asker<'_, '_>, name: &[u8], own: &Entry) -> Result<Rev
         () = late => Err(Status::LATE),
         revision = turn => revision,
     }?;
-    asker.outbox.sink.client_gone().now_or_never().map_or(Ok(revision), |()| Err(Status::GONE))
+    check_client(asker).map(|()| revision)
+}
+
+/// Ends a call whose client has left. After a stall of this node, it would take the key of that client's next
+/// call over.
+fn check_client(asker: &mut Asker<'_, '_>) -> Result<(), Status> {
+    asker.outbox.sink.client_gone().now_or_never().map_or(Ok(()), |()| Err(Status::GONE))
 }
 
 /// Deletes the key of a waiter, which would otherwise get the lock and keep it for as long as its lease.
