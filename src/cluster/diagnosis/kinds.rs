@@ -116,7 +116,12 @@ mod tests {
             assert!(kind.pending.is_zero() || kind.pending == pending, "{alert}");
             without_alert.remove(kind.name);
         }
-        assert_eq!(without_alert, [NETWORK_CUT.name, SHARD_TIME_AHEAD.name, SNAPSHOTS_RUNNING.name].into());
+        // A keyspace that needs a compaction has an alert once it is nearly full.
+        assert_eq!(
+            without_alert,
+            [KEYSPACE_NEEDS_COMPACTION.name, NETWORK_CUT.name, SHARD_TIME_AHEAD.name, SNAPSHOTS_RUNNING.name]
+                .into()
+        );
         let manual = include_str!("../../../docs/operations/monitoring.md");
         for kind in ALL {
             assert!(manual.contains(&format!("`{}`", kind.name)), "{}", kind.name);

@@ -328,6 +328,7 @@ mod tests {
             assert_eq!(flood(), 1_000, "one request makes no rival");
             advance(Duration::from_millis(round_ms)).await;
             first.finish(Duration::ZERO);
+            advance(PRESENCE[1]).await;
             let rival = take(&turns, "b", Lane::Write, 16);
             assert_eq!((rival.len(), flood()), (16, beside_rival));
             drop(rival);
