@@ -223,7 +223,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The keyspace {{ $labels.keyspace }} of {{ $labels.job }} is at {{ $value | humanizePercentage }} of its quota."
-          runbook: Check that its clients compact, and have them delete keys. To raise the quota, run `quoring keyspace update NAME --quota SIZE`.
+          runbook: Check that its clients or its automatic compaction remove old history, and have them delete keys. To raise the quota, run `quoring keyspace update NAME --quota SIZE`.
 
       - alert: QuoringKeyspaceFull
         expr: max by (job, keyspace) (quoring_keyspace_size_bytes / quoring_keyspace_quota_bytes) > 0.95
