@@ -7,7 +7,7 @@
 use std::io;
 
 use quoring_api::error::Error;
-use quoring_core::coordinator::status::single_points::Warning;
+use quoring_core::coordinator::status::single_points::{STOPS_COORDINATORS, Warning};
 use rustix::io::Errno;
 
 use super::peer::CallError;
@@ -95,7 +95,7 @@ pub(crate) enum AtRisk {
 
 impl AtRisk {
     pub(crate) fn of(warning: &Warning) -> Self {
-        if warning.detail.contains("the coordinators") { Self::Coordinators } else { Self::Shards }
+        if warning.detail.contains(STOPS_COORDINATORS) { Self::Coordinators } else { Self::Shards }
     }
 }
 

@@ -15,6 +15,11 @@ const SAFE_VOTERS: usize = 3;
 /// The most nodes that a sentence names.
 const MAX_NAMED_NODES: usize = 3;
 
+/// Marks a warning as one about the coordinators. Released nodes send these words, and the server reads them, so they
+/// must not change. The constant is not for programs.
+#[doc(hidden)]
+pub const STOPS_COORDINATORS: &str = "would stop the coordinators";
+
 /// The voters of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Voters {
@@ -87,7 +92,7 @@ fn of_coordinators(map: &ClusterMap, Voters { up, down, .. }: &Voters) -> Warnin
         start_nodes(map, missing - steps.len())
     };
     let nodes = one_of(up.iter().filter_map(addr));
-    Warning { detail: format!("the loss of {nodes} would stop the coordinators, as {why}"), remedy }
+    Warning { detail: format!("the loss of {nodes} {STOPS_COORDINATORS}, as {why}"), remedy }
 }
 
 fn of_degraded_shards(map: &ClusterMap, shards: &[&Voters]) -> Option<Warning> {
