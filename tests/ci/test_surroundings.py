@@ -1,0 +1,146 @@
+"""The two commands in a user's surroundings, with mocks for the compilers: signals, caches, paths and locales."""
+
+import contextlib
+import os
+import re
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+import unittest
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+
+# A mock stays in a call that matches $HANG.
+PROLOGUE = """#!/bin/sh
+case "${0##*/} $*" in ${HANG:-never}) touch "$MOCKS/hangs"; sleep 60 ;; esac
+"""
+MOCKS = {
+    "cargo": r"""
+case $* in
+    --version) echo cargo 9.0.0 ;;
+    metadata*) for name in librocksdb lz4 zstd; do echo "\"manifest_path\":\"$MOCKS/$name-sys-1/Cargo.toml\""; done ;;
+    build*)
+        echo "$CARGO_TARGET_DIR $ROCKSDB_LIB_DIR $CARGO_INCREMENTAL" >>"$MOCKS/builds"
+        echo "\"compiler-artifact\",\"package_id\":\"quoring\",\"executable\":\"$MOCKS/quoring\"" ;;
+    *--list*) sed -n 's/^[a-z].*/&: test/p' crates/short-tests/chosen.txt ;;
+    *--no-run*) ;;
+    test*--no-fail-fast*) $CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_RUNNER "$MOCKS/tests" "$@" ;;
+    test*) "$MOCKS/tests" "$@" ;;
+esac""",
+    "tests": r"printf 'running 1 test\ntest one ... ok\ntest result: ok\n'",
+    "rustc": "echo host: x86_64-unknown-linux-gnu",
+    "c++": 'case $* in -dump*) echo 1 ;; *) for last; do :; done; touch "$last" ;; esac',
+    "cc": "echo /library.a",
+    "ar": 'touch "$2"',
+    "uname": "echo x86_64",
+    "micromamba": "exit 1",
+    "apt-get": "exit 1",
+    "sudo": "exit 1",
+    "tsc": "",
+    "quoring": "",
+}
+
+
+class Clone(unittest.TestCase):
+    def setUp(self):
+        self.dir = Path(self.enterContext(tempfile.TemporaryDirectory())).resolve()
+        self.clone, self.mocks = self.dir / "a clone", self.dir / "mocks"
+        for name in ".ci", ".cargo", "crates/short-tests":
+            shutil.copytree(ROOT / name, self.clone / name)
+        for name in "Cargo.toml", "Cargo.lock":
+            shutil.copy(ROOT / name, self.clone)
+        for name in "lint", "deny", "docs", "items", "compatible":
+            (self.clone / ".ci" / name).write_text(PROLOGUE)
+        (self.mocks / "librocksdb-sys-1").mkdir(parents=True)
+        (self.mocks / "librocksdb-sys-1/rocksdb_lib_sources.txt").write_text("db/c.cc\n")
+        (self.mocks / "librocksdb-sys-1/build_version.cc").touch()
+        (self.mocks / "libclang.so").touch()
+        for name, body in MOCKS.items():
+            self.mock(name, body)
+        self.variables = {
+            "PATH": f"{self.mocks}:{os.environ['PATH']}",
+            "HOME": str(self.dir),
+            "TMPDIR": str(self.dir),
+            "MOCKS": str(self.mocks),
+            "LIBCLANG_PATH": str(self.mocks),
+        }
+        self.cache = self.dir / ".cache/quoring/rocksdb"
+        self.sessions = set()
+        self.addCleanup(self.end_all)
+
+    def mock(self, name, body):
+        (self.mocks / name).write_text(f"{PROLOGUE}{body}\n")
+        (self.mocks / name).chmod(0o755)
+
+    def fill_cache(self):
+        version = re.search(r'"librocksdb-sys"\nversion = ".*\+(.*)"', (ROOT / "Cargo.lock").read_text())[1]
+        (self.cache / f"{version}-fetched").mkdir(parents=True)
+        (self.cache / f"{version}-fetched/librocksdb.a").touch()
+
+    def start(self, command, **variables):
+        script, *arguments = command.split()
+        # A background job inherits an ignored SIGINT, which no shell could then trap.
+        words = ["env", "--default-signal=INT", self.clone / ".ci" / script, *arguments]
+        with (self.dir / "output").open("a") as output:
+            options = {"stdout": output, "stderr": output, "cwd": self.dir, "start_new_session": True}
+            process = subprocess.Popen(words, env=self.variables | variables, **options)
+        self.sessions.add(process.pid)
+        return process
+
+    def ends(self, process, status=0):
+        self.assertEqual(process.wait(60), status, self.output())
+
+    def output(self):
+        return (self.dir / "output").read_text(errors="replace")
+
+    def processes(self):
+        found = {}
+        for process in Path("/proc").glob("[0-9]*"):
+            try:
+                if os.getsid(int(process.name)) in self.sessions and (line := (process / "cmdline").read_text()):
+                    found[int(process.name)] = line
+            except OSError:
+                pass
+        return found
+
+    def end_all(self):
+        for pid in self.processes():
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+
+    def until(self, condition):
+        deadline = time.monotonic() + 20
+        while not condition():
+            self.assertLess(time.monotonic(), deadline, f"{self.processes()}\n{self.output()}")
+            time.sleep(0.05)
+
+    def interrupt(self, command, call, send, number):
+        """Sends a signal during a call of a mock, and checks that the command fails and leaves no process."""
+        (self.mocks / "hangs").unlink(missing_ok=True)
+        process = self.start(command, HANG=call)
+        self.until((self.mocks / "hangs").exists)
+        send(process.pid, number)
+        self.assertNotEqual(process.wait(20), 0)
+        self.until(lambda: not self.processes())
+
+
+class Signals(Clone):
+    def test_no_compiler_of_rocksdb_outlives_the_command(self):
+        self.interrupt("up", "c++*unity_00*", os.kill, signal.SIGTERM)
+        self.assertEqual(list(self.cache.glob("*/librocksdb.a")), [])
+
+    def test_ctrl_c_ends_the_cargo_in_the_background(self):
+        self.fill_cache()
+        self.interrupt("test", "cargo?*--no-run*", os.killpg, signal.SIGINT)
+        self.assertIn("The run has FAILED", self.output())
+
+    def test_ctrl_c_ends_the_lints_in_the_background(self):
+        self.fill_cache()
+        self.interrupt("run", "cargo?fmt*", os.killpg, signal.SIGINT)
+
+    def test_sigterm_ends_the_build(self):
+        self.fill_cache()
+        self.interrupt("test", "cargo?build*", os.kill, signal.SIGTERM)
