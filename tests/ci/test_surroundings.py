@@ -17,6 +17,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PROLOGUE = """#!/bin/sh
 case "${0##*/} $*" in ${HANG:-never}) touch "$MOCKS/hangs"; sleep 60 ;; esac
 """
+AWAIT_BOTH = 'until [ -e "$MOCKS/both" ]; do sleep 0.1; done'
 MOCKS = {
     "cargo": r"""
 case $* in
@@ -144,3 +145,34 @@ class Signals(Clone):
     def test_sigterm_ends_the_build(self):
         self.fill_cache()
         self.interrupt("test", "cargo?build*", os.kill, signal.SIGTERM)
+
+
+class Settings(Clone):
+    def test_both_commands_share_a_build_from_outside_the_clone(self):
+        for command in "up --build-only", "test":
+            self.ends(self.start(command, CARGO_TARGET_DIR="built", QUORING_CACHE="cache"))
+        first, second = (self.mocks / "builds").read_text().splitlines()
+        self.assertEqual(first, second)
+        self.assertTrue(first.startswith(f"{self.dir}/built {self.dir}/cache/"), first)
+
+    def test_two_commands_can_copy_the_binary_at_once(self):
+        self.fill_cache()
+        # Each copy is finished before either is renamed.
+        self.mock("cp", 'cat "$1" >"$2"; chmod +x "$2"; mkdir "$MOCKS/copied" || touch "$MOCKS/both"\n' + AWAIT_BOTH)
+        for process in [self.start("up --build-only") for _ in range(2)]:
+            self.ends(process)
+
+    def test_a_cache_with_the_library_need_not_be_writable(self):
+        self.fill_cache()
+        # Permissions would not stop root.
+        (self.cache / "lock").mkdir()
+        self.ends(self.start("up --build-only"))
+
+    def test_results_are_counted_in_turkish(self):
+        # In that locale, the capital of the i in "linux" is not I.
+        locale = ["localedef", "-i", "tr_TR", "-f", "ISO-8859-9", self.dir / "tr_TR"]
+        if not shutil.which("localedef") or subprocess.run(locale, capture_output=True).returncode:
+            self.skipTest("needs the package locales")
+        self.fill_cache()
+        self.ends(self.start("test", LOCPATH=str(self.dir), LC_ALL="tr_TR"))
+        self.assertIn("Tests: 3 passed", self.output())
