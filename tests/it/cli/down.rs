@@ -28,9 +28,10 @@ impl Local {
         let ports: Vec<_> = (0..coordinators + workers).map(|_| free_port()).collect();
         let (first, rest) = ports.split_at(coordinators);
         fs::write(dir.path().join("cluster.toml"), Spec::default().toml(first, rest, &[])).unwrap();
-        // If this process is killed, its end of the pipe closes, and the cluster is stopped.
+        // If this process is killed, its end of the pipe closes, and the cluster is stopped. The guard must
+        // outlast the signals that reach all processes of a run, such as ^C.
         let guard = Command::new("sh")
-            .args(["-c", "read line; exec \"$0\" down", QUORING])
+            .args(["-c", "trap '' HUP INT TERM; read line; exec \"$0\" down", QUORING])
             .current_dir(dir.path())
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
