@@ -15,8 +15,8 @@ const SAFE_VOTERS: usize = 3;
 /// The most nodes that a sentence names.
 const MAX_NAMED_NODES: usize = 3;
 
-/// Marks a warning as one about the coordinators. Released nodes send these words, and the server reads them, so they
-/// must not change. The constant is not for programs.
+/// Marks a warning as one about the coordinators. Released nodes send these words, and the server reads
+/// them, so they must not change. The constant is not for programs.
 #[doc(hidden)]
 pub const STOPS_COORDINATORS: &str = "would stop the coordinators";
 
