@@ -11,8 +11,9 @@
 use std::{
     collections::BTreeMap,
     env, fs,
+    io::{BufRead as _, BufReader},
     path::{Path, PathBuf},
-    process::{Command, Output},
+    process::{Command, Stdio},
     time::Instant,
 };
 
@@ -157,7 +158,7 @@ fn copy_tree(to: &Path) {
     }
 }
 
-fn cargo(tree: &Path, mutant: &Mutant, last: &[&str]) -> Output {
+fn cargo(tree: &Path, mutant: &Mutant, last: &[&str]) -> Command {
     let mut command = Command::new("timeout");
     // Each bug needs a build of its own, which would take longer to optimise than its test runs.
     command.arg(LONGEST_S.to_string()).args(["cargo", "test", "--locked", "--profile", "dev"]);
@@ -166,7 +167,41 @@ fn cargo(tree: &Path, mutant: &Mutant, last: &[&str]) -> Output {
     if let Some(seeds) = mutant.seeds {
         command.env("SIM_SEEDS", seeds.to_string());
     }
-    command.output().unwrap()
+    command
+}
+
+fn is_failure(line: &str) -> bool {
+    line.ends_with("... FAILED")
+}
+
+/// Returns what the tests print. The first failure ends them, unless the mutant needs their messages, which
+/// come last.
+fn run_tests(mut command: Command, needs_messages: bool) -> String {
+    let mut tests = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut shown = String::new();
+    for line in BufReader::new(tests.stdout.take().unwrap()).split(b'\n') {
+        let line = String::from_utf8_lossy(&line.unwrap()).into_owned();
+        shown += &line;
+        shown.push('\n');
+        if is_failure(&line) && !needs_messages {
+            // `timeout` passes this signal on to all that it has started, which SIGKILL would leave running.
+            Command::new("sh").args(["-c", "kill $0", &tests.id().to_string()]).status().unwrap();
+            break;
+        }
+    }
+    tests.wait().unwrap();
+    shown
+}
+
+#[test]
+fn the_first_failure_ends_the_tests_unless_their_messages_are_needed() {
+    let tests = |rest: &str| {
+        let mut command = Command::new("timeout");
+        command.args(["60", "sh", "-c", &format!("echo 'test a ... FAILED'; {rest}; echo message")]);
+        command
+    };
+    assert_eq!(run_tests(tests("sleep 30"), false), "test a ... FAILED\n");
+    assert_eq!(run_tests(tests("true"), true), "test a ... FAILED\nmessage\n");
 }
 
 /// Applies a mutant, runs its test, and reverts it. `Ok` says how it was found.
@@ -174,13 +209,13 @@ fn try_out(mutant: &Mutant, tree: &Path) -> Result<String, String> {
     let sources = all_sources(tree);
     let changed = patched(mutant, &sources)?;
     changed.iter().for_each(|(path, text)| fs::write(path, text).unwrap());
-    let (built, output) = (cargo(tree, mutant, &["--no-run"]), cargo(tree, mutant, &[]));
+    let built = cargo(tree, mutant, &["--no-run"]).output().unwrap();
+    let shown = run_tests(cargo(tree, mutant, &[]), !mutant.says.is_empty());
     changed.keys().for_each(|path| fs::write(path, &sources[path]).unwrap());
-    let shown = String::from_utf8_lossy(&output.stdout).into_owned();
     if !built.status.success() {
         return Err(format!("does not build:\n{}", String::from_utf8_lossy(&built.stderr)));
     }
-    let failed: Vec<&str> = shown.lines().filter(|line| line.ends_with("... FAILED")).collect();
+    let failed: Vec<&str> = shown.lines().filter(|line| is_failure(line)).collect();
     if failed.is_empty() || !shown.contains(&mutant.says) {
         return Err(format!("not found: {shown}"));
     }
