@@ -128,7 +128,8 @@ impl Router {
         let Some(first) = command.writes.first() else {
             return Err(Error::Invalid("a command needs at least one write".into()));
         };
-        let body = encode_born_command(&command, self.birth().filter(|_| command.idempotency_key.is_some()));
+        let birth = self.birth(deadline).await?.filter(|_| command.idempotency_key.is_some());
+        let body = encode_born_command(&command, birth);
         let shard_ref = match &command.writes[..] {
             [_] => ShardRef::Row(&first.row),
             writes => ShardRef::Rows(writes),
@@ -148,7 +149,8 @@ impl Router {
         let partitioner = self.require_map()?.partitioner();
         let (first, last) = extension.span(&step, partitioner);
         let (is_repeatable, is_retreat) = (step.is_repeatable(), extension.is_retreat);
-        let birth = self.birth().filter(|_| matches!(step, Step::Commit { idempotency_key: Some(_), .. }));
+        let has_key = matches!(step, Step::Commit { idempotency_key: Some(_), .. });
+        let birth = self.birth(deadline).await?.filter(|_| has_key);
         let body = encode_born(&additions::step_proposal(step, extension), birth);
         let request = if is_repeatable && !is_retreat {
             ShardRequest::Ending(body)

@@ -21,7 +21,7 @@ use quoring_api::{
 use quoring_core::ring::{map::IndexedMap, restore::RESTORING};
 use tokio::{
     sync::{Semaphore, watch},
-    time::Instant,
+    time::{Instant, timeout_at},
 };
 
 use super::{
@@ -135,13 +135,28 @@ impl Router {
     /// Returns the router for a request with this birth. It is not for programs.
     #[doc(hidden)]
     pub fn with_birth(&self, birth: Timestamp) -> Self {
-        let is_kept = self.0.links.cluster_version().is_none_or(|it| it >= ClusterVersion::BIRTHS);
-        Self(Arc::clone(&self.0), is_kept.then_some(birth))
+        Self(Arc::clone(&self.0), Some(birth))
     }
 
     /// Returns the birth that goes with the proposals that have an idempotency key.
-    pub(super) fn birth(&self) -> Option<Timestamp> {
-        self.1
+    ///
+    /// A node that is joining waits for the cluster version, because either guess would be wrong somewhere. A
+    /// leader below [`ClusterVersion::BIRTHS`] refuses a birth, and a later one could apply a write twice
+    /// without it.
+    pub(super) async fn birth(&self, deadline: Instant) -> Result<Option<Timestamp>, Error> {
+        let Some(birth) = self.1 else { return Ok(None) };
+        let version = match self.0.links.cluster_version() {
+            Some(version) => version,
+            None => Box::pin(self.first_cluster_version(deadline)).await?,
+        };
+        Ok((version >= ClusterVersion::BIRTHS).then_some(birth))
+    }
+
+    /// Waits for this node's first map, whose version is recorded before the map is installed.
+    async fn first_cluster_version(&self, deadline: Instant) -> Result<ClusterVersion, Error> {
+        let mut epochs = self.epochs();
+        let _ = timeout_at(deadline, epochs.wait_for(|_| self.0.links.cluster_version().is_some())).await;
+        self.0.links.cluster_version().ok_or_else(|| self.no_shards())
     }
 
     /// Sets the request permits that limit each shard's share (`quotas`).

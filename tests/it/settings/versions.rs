@@ -112,6 +112,28 @@ async fn nothing_newer_is_used_until_the_version_is_raised() {
 }
 
 #[tokio::test]
+async fn a_joining_node_sends_no_birth_to_an_older_cluster() {
+    let mut cluster =
+        Cluster::start("early-birth", Spec { settings: "version = 12", replication: 1, ..Spec::one() }).await;
+    cluster.coordinators().for_each(Node::pause);
+    let joining = Http::at(cluster.start_worker(None));
+    let now = eventually("the new node answers", HEAL, async || {
+        let health = joining.get("/healthz").attempt().await.map_err(|_| "it does not".to_owned())?;
+        Ok(health.header("quoring-time").unwrap().to_owned())
+    })
+    .await;
+    let put =
+        || joining.put("/kv/born", "v").header("idempotency-key", "early").header("quoring-birth", &now);
+    let (early, ()) = tokio::join!(put().into_future(), async {
+        joining.get("/readyz").await.is(503);
+        cluster.coordinators().for_each(Node::resume);
+    });
+    // On a busy machine, the node may join only after the request's deadline.
+    assert!(!early.text().contains("cluster version"), "{}", early.text());
+    decided(put()).await.is(200);
+}
+
+#[tokio::test]
 async fn large_values_go_to_blob_files_once_the_version_is_raised() {
     let spec = Spec { settings: "version = 6", shards: 1, replication: 1, ..Spec::one() };
     let cluster = Cluster::start("blob-files", spec).await;
