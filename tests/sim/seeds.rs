@@ -78,11 +78,7 @@ const ONCE_FAILED: &[(PlanName, u64, &str)] = &[
         2_736_956_379,
         "the simulation's operator gave its order to a node that was no member yet",
     ),
-    (
-        PlanName::RecoveredKeyspaces,
-        745_537_589,
-        "the simulation did not wait for the graces that a sweep gives to watches",
-    ),
+    (PlanName::RecoveredKeyspaces, 745_537_589, "each job of a sweep began the grace for watches again"),
     (PlanName::Stalls, 17, "a leader whose time nobody confirmed showed what had expired"),
     (
         PlanName::Stalls,

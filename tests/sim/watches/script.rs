@@ -115,18 +115,9 @@ impl Caller {
     pub(super) async fn insist<T>(
         &self,
         what: &str,
-        attempt: impl AsyncFnMut() -> Result<T, Error>,
-    ) -> Result<T, Failure> {
-        self.insist_for(run::ANSWER_MS, what, attempt).await
-    }
-
-    pub(super) async fn insist_for<T>(
-        &self,
-        limit_ms: u64,
-        what: &str,
         mut attempt: impl AsyncFnMut() -> Result<T, Error>,
     ) -> Result<T, Failure> {
-        let deadline = self.now() + limit_ms;
+        let deadline = self.now() + run::ANSWER_MS;
         loop {
             match attempt().await {
                 Ok(done) => return Ok(done),

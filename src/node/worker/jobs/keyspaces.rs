@@ -18,8 +18,6 @@ use crate::{
 const MAX_ENDING_LEASES: usize = 512;
 /// How long compacted history stays for running watches. A node that stalls for less time cancels none.
 const SWEEP_GRACE: Duration = Duration::from_secs(15);
-/// A sweep that has been due for this long gets no further grace from a new leader, milliseconds.
-const OVERDUE_SWEEP_MS: u64 = 120_000;
 
 /// Begins the jobs that the keyspaces of a shard need. Each of those asks for a new survey when it ends.
 #[derive(Default)]
@@ -80,10 +78,13 @@ impl Job for Age {
     }
 }
 
+/// Removes compacted history after its grace. The grace counts from the time that the compaction has stored,
+/// so neither a new job nor a new leader begins it again. For example, compactions at 0 s and 9 s are swept
+/// at 15 s and 24 s. A leader that is elected at 12 s knows only the second time, and sweeps both at 24 s.
 struct Sweep {
     keyspace: String,
-    /// The compacted revision when the job began, and the end of its grace. A later compaction gets a job and
-    /// a grace of its own.
+    /// The compacted revision when the job began, and the end of its grace. A later compaction waits for the
+    /// next job, because frequent compactions would otherwise never be swept.
     goal: Option<(Revision, Instant)>,
 }
 
@@ -102,9 +103,9 @@ impl Job for Sweep {
         };
         let mut until = pending.compacted;
         if pending.is_readable {
-            let (now, is_overdue) = (Instant::now(), shard.now.0 > pending.since.0 + OVERDUE_SWEEP_MS);
-            let (goal, at) =
-                *self.goal.get_or_insert((until, if is_overdue { now } else { now + SWEEP_GRACE }));
+            let (now, age) =
+                (Instant::now(), Duration::from_millis(shard.now.0.saturating_sub(pending.since.0)));
+            let (goal, at) = *self.goal.get_or_insert((until, now + SWEEP_GRACE.saturating_sub(age)));
             if pending.passed >= goal {
                 return Ok(false);
             }

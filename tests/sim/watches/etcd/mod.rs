@@ -7,7 +7,7 @@ mod streams;
 
 use futures_util::future::{join_all, join3};
 use quoring_api::error::Error;
-use quoring_core::shard::etcd::{Question, Revision, Status};
+use quoring_core::shard::etcd::{Question, Revision};
 use rand::{RngExt as _, rngs::StdRng};
 
 pub(crate) use self::journal::Cases;
@@ -18,17 +18,12 @@ use self::{
 use super::script::Script;
 use crate::{
     rng,
-    run::ANSWER_MS,
     scenario::violation,
     world::{Failure, World},
 };
 
 /// The case of a keyspace whose revision a recovery has raised.
 pub(crate) const RAISED: &str = "raised keyspaces";
-
-/// The time in which a keyspace must be swept, ms. A sweep first gives watches a grace of 15 s. A compaction
-/// during that grace gets a second one, and a transfer of the leadership begins a grace again.
-const SWEEP_MS: u64 = ANSWER_MS + 3 * 15_000;
 
 /// The cases without which a run has shown little.
 pub(crate) const USUAL_CASES: [&str; 17] = [
@@ -156,13 +151,12 @@ async fn settle(
 ) -> Result<bool, Failure> {
     let Tenant { caller, name, journal } = tenant;
     caller.insist("a keyspace is written", async || tenant.write(rng).await).await?;
-    let status_unless = async |is_busy: fn(&Status) -> bool| {
+    let is_at_rest = async || {
         let status = tenant.status().await?;
-        if is_busy(&status) { Err(Error::Unavailable(format!("{status:?}"))) } else { Ok(status) }
+        let is_busy = status.leases > 0 || status.is_sweeping;
+        if is_busy { Err(Error::Unavailable(format!("{status:?}"))) } else { Ok(status) }
     };
-    caller.insist("leases end", async || status_unless(|status| status.leases > 0).await).await?;
-    let is_swept = async || status_unless(|status| status.is_sweeping).await;
-    let compacted = caller.insist_for(SWEEP_MS, "sweeps end", &is_swept).await?.compacted;
+    let compacted = caller.insist("leases and sweeps end", &is_at_rest).await?.compacted;
     let is_raised = compacted > journal.borrow().maybe_compacted;
     if is_raised {
         let mut journal = journal.borrow_mut();
@@ -178,7 +172,7 @@ async fn settle(
     }
 
     caller.insist("a keyspace is compacted", async || tenant.compact(0).await).await?;
-    let last = caller.insist_for(SWEEP_MS, "the last sweep ends", &is_swept).await?.revision;
+    let last = caller.insist("the last sweep ends", &is_at_rest).await?.revision;
     let replaced = journal.borrow().events.iter().rev().find_map(|event| {
         event.previous.as_ref().filter(|_| event.entry.record.place.0 < last).map(|old| old.record.place)
     });

@@ -62,7 +62,7 @@ pub(super) struct Head {
     pub(super) names: u64,
     pub(super) leases: u32,
     pub(super) writes: u64,
-    /// When the sweep is due, if there is something to remove.
+    /// When the sweep is due, if there is something to remove. That is the time of the last compaction.
     pub(super) sweep_at: Option<Timestamp>,
     /// The place at which the sweep goes on. Until RocksDB compacts them, removed cells slow a scan down.
     pub(super) swept_to: Place,

@@ -8,7 +8,7 @@ use quoring_api::command::Timestamp;
 
 use super::{
     answer::{Phase, Place, Refusal, Revision, Stop, require},
-    draft::Draft,
+    draft::{Draft, Rules},
     layout::{self, CellKey, Kind, Logged},
 };
 
@@ -18,15 +18,20 @@ const SWEEP_STEP_CHANGES: usize = 1_024;
 const SWEEP_STEP_WORK: u64 = 8 * SWEEP_STEP_CHANGES as u64;
 /// The bytes after which an entry that empties a keyspace ends.
 const SWEEP_STEP_BYTES: usize = 4 << 20;
-/// The time from a compaction until its sweep is due, in milliseconds. The leader waits longer for watches.
-const SWEEP_DELAY_MS: u64 = 1_000;
+/// The time from a compaction until its sweep is due under [`Rules::First`], in milliseconds.
+const FIRST_SWEEP_DELAY_MS: u64 = 1_000;
 
 impl Draft<'_> {
     pub(super) fn compact(&mut self, revision: Revision) -> Result<(), Stop> {
         require(revision > self.head.compacted, Refusal::Compacted(self.head.compacted))?;
         require(revision <= self.head.revision, Refusal::FutureRevision)?;
         self.head.compacted = revision;
-        self.head.sweep_at.get_or_insert(Timestamp(self.now.0.saturating_add(SWEEP_DELAY_MS)));
+        let delayed = Timestamp(self.now.0.saturating_add(FIRST_SWEEP_DELAY_MS));
+        self.head.sweep_at = Some(match self.rules {
+            Rules::First => self.head.sweep_at.unwrap_or(delayed),
+            // A later time would let frequent compactions put the sweep off for ever.
+            Rules::Wide => self.now,
+        });
         Ok(())
     }
 
@@ -53,7 +58,7 @@ impl Draft<'_> {
             let kept = self.changes_between((compacted, 0), compacted + 1, usize::MAX)?;
             kept.iter().for_each(|change| self.credit(change));
             self.head.credited_to = compacted;
-            self.head.sweep_at = (compacted < self.head.compacted).then_some(self.now);
+            self.head.sweep_at.take_if(|_| compacted == self.head.compacted);
         }
         Ok(())
     }

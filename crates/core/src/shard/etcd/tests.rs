@@ -350,6 +350,24 @@ fn sweeps_with_any_goals_credit_each_change_once() {
 }
 
 #[test]
+fn a_pending_sweep_has_the_time_of_its_last_compaction() {
+    let empty = BTreeMap::new();
+    for (rules, expected_ms) in [(Rules::Wide, 9_000), (Rules::First, 3_000)] {
+        let mut lone = Lone::new(&empty);
+        (0..10).for_each(|_| drop(lone.put(1)));
+        let mut since_after = |at_ms, change| {
+            lone.meta.last_time = Timestamp(at_ms);
+            lone.under(rules, change).unwrap();
+            upkeep::pending_sweep(&lone.state, lone.shard, "k").unwrap().map(|sweep| sweep.since.0)
+        };
+        since_after(2_000, Change::Compact(4));
+        assert_eq!(since_after(9_000, Change::Compact(8)), Some(expected_ms));
+        assert_eq!(since_after(17_000, Change::SweepTo(4)), Some(expected_ms));
+        assert_eq!(since_after(24_000, Change::SweepTo(8)), None);
+    }
+}
+
+#[test]
 fn only_replaced_keys_count_as_history() {
     let empty = BTreeMap::new();
     let mut lone = Lone::new(&empty);

@@ -40,6 +40,7 @@ pub(crate) fn retention_ms(view: &dyn View, shard: AnyShard, name: &str) -> Resu
 /// A sweep that has not ended.
 #[derive(Debug, Clone, Copy)]
 pub struct PendingSweep {
+    /// The time of the last compaction.
     pub since: Timestamp,
     pub compacted: Revision,
     /// It has ended for all compactions up to this revision.
