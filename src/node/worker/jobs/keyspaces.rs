@@ -78,13 +78,11 @@ impl Job for Age {
     }
 }
 
-/// Removes compacted history after its grace. The grace counts from the time that the compaction has stored,
-/// so neither a new job nor a new leader begins it again. For example, compactions at 0 s and 9 s are swept
-/// at 15 s and 24 s. A leader that is elected at 12 s knows only the second time, and sweeps both at 24 s.
+/// Removes compacted history after its grace. The grace counts from the stored time of the compaction, so
+/// neither a new job nor a new leader begins it again.
 struct Sweep {
     keyspace: String,
-    /// The compacted revision when the job began, and the end of its grace. A later compaction waits for the
-    /// next job, because frequent compactions would otherwise never be swept.
+    /// The sweep's goal when the job began, and the end of its grace on a clock that never stands still.
     goal: Option<(Revision, Instant)>,
 }
 

@@ -33,7 +33,7 @@ pub(super) fn change_work(key: &[u8]) -> u64 {
 pub(crate) enum Rules {
     /// Those of cluster version 12.
     First,
-    /// A keyspace has more leases, its tombstones refuse no write, and its head dates its last compaction.
+    /// A keyspace has more leases, its tombstones refuse no write, and it stores the goal of its sweep.
     Wide,
 }
 

@@ -3,6 +3,7 @@
 //! ```text
 //! A ID KEY      the lease has this key
 //! E ID          the lease's record
+//! G             the goal of the sweep, while a later compaction waits behind it
 //! H PLACE       a change: its key, its record, and the record that it has replaced
 //! M             the head: revision, size, quota, and the progress of the sweep
 //! N KEY         the newest record, or a tombstone
@@ -37,6 +38,7 @@ const PUT_OVERHEAD_BYTES: u64 = 128;
 pub(super) enum Kind {
     Attached = b'A',
     Lease = b'E',
+    Goal = b'G',
     Change = b'H',
     Head = keys::KEYSPACE_HEAD,
     Newest = b'N',
@@ -75,6 +77,11 @@ pub(super) struct Head {
 }
 
 impl Head {
+    /// Returns the revision up to which the sweep has ended for all compactions.
+    pub(super) fn passed(&self) -> Revision {
+        self.credited_to.max(self.swept_to.0)
+    }
+
     /// Returns the head of an unused keyspace that has no history before this revision.
     pub(super) fn new(floor: Revision) -> Self {
         Self {

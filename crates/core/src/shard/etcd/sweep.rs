@@ -1,5 +1,10 @@
 //! Compaction, and the *sweep* that frees its space by many small log entries. A compaction filter of RocksDB
 //! would need no entries, but would make the replicas differ.
+//!
+//! **No election postpones a sweep.** The leader gives watches a grace from the time of the sweep's *goal*,
+//! which is a compaction. The goal is stored, and stays until the sweep has passed it. Then the last
+//! compaction becomes the goal. For example, the grace is 15 s, and a keyspace is compacted every second.
+//! Any leader sweeps the first compaction at 15 s, and the compactions since then at 30 s.
 
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -11,6 +16,7 @@ use super::{
     draft::{Draft, Rules},
     layout::{self, CellKey, Kind, Logged},
 };
+use crate::shard::view::Fatal;
 
 /// The changes or cells that one entry of a sweep removes.
 const SWEEP_STEP_CHANGES: usize = 1_024;
@@ -21,17 +27,29 @@ const SWEEP_STEP_BYTES: usize = 4 << 20;
 /// The time from a compaction until its sweep is due under [`Rules::First`], in milliseconds.
 const FIRST_SWEEP_DELAY_MS: u64 = 1_000;
 
+/// The revision and the time of a compaction.
+type Goal = (Revision, Timestamp);
+
 impl Draft<'_> {
+    /// Returns the compaction that the sweep works toward, if there is something to remove.
+    pub(super) fn goal(&self) -> Result<Option<Goal>, Fatal> {
+        let Some(at) = self.head.sweep_at else { return Ok(None) };
+        let stored = self.get::<Goal>(&self.row.cell(Kind::Goal))?;
+        Ok(stored.filter(|(revision, _)| *revision > self.head.passed()).or(Some((self.head.compacted, at))))
+    }
+
     pub(super) fn compact(&mut self, revision: Revision) -> Result<(), Stop> {
         require(revision > self.head.compacted, Refusal::Compacted(self.head.compacted))?;
         require(revision <= self.head.revision, Refusal::FutureRevision)?;
+        if self.rules == Rules::First {
+            self.head.sweep_at.get_or_insert(Timestamp(self.now.0.saturating_add(FIRST_SWEEP_DELAY_MS)));
+        } else {
+            if let Some(goal) = self.goal()? {
+                self.put(self.row.cell(Kind::Goal), &goal);
+            }
+            self.head.sweep_at = Some(self.now);
+        }
         self.head.compacted = revision;
-        let delayed = Timestamp(self.now.0.saturating_add(FIRST_SWEEP_DELAY_MS));
-        self.head.sweep_at = Some(match self.rules {
-            Rules::First => self.head.sweep_at.unwrap_or(delayed),
-            // A later time would let frequent compactions put the sweep off for ever.
-            Rules::Wide => self.now,
-        });
         Ok(())
     }
 
@@ -59,6 +77,10 @@ impl Draft<'_> {
             kept.iter().for_each(|change| self.credit(change));
             self.head.credited_to = compacted;
             self.head.sweep_at.take_if(|_| compacted == self.head.compacted);
+            let goal = self.row.cell(Kind::Goal);
+            if self.get::<Goal>(&goal)?.is_some_and(|(revision, _)| revision <= compacted) {
+                self.remove(goal);
+            }
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ use crate::{
     shard::{
         AnyShard, cell,
         meta::Meta,
-        view::{Overlay, State},
+        view::{Overlay, State, View},
     },
 };
 
@@ -350,20 +350,30 @@ fn sweeps_with_any_goals_credit_each_change_once() {
 }
 
 #[test]
-fn a_pending_sweep_has_the_time_of_its_last_compaction() {
+fn a_sweep_keeps_its_goal_through_later_compactions() {
     let empty = BTreeMap::new();
-    for (rules, expected_ms) in [(Rules::Wide, 9_000), (Rules::First, 3_000)] {
-        let mut lone = Lone::new(&empty);
-        (0..10).for_each(|_| drop(lone.put(1)));
-        let mut since_after = |at_ms, change| {
-            lone.meta.last_time = Timestamp(at_ms);
-            lone.under(rules, change).unwrap();
-            upkeep::pending_sweep(&lone.state, lone.shard, "k").unwrap().map(|sweep| sweep.since.0)
-        };
-        since_after(2_000, Change::Compact(4));
-        assert_eq!(since_after(9_000, Change::Compact(8)), Some(expected_ms));
-        assert_eq!(since_after(17_000, Change::SweepTo(4)), Some(expected_ms));
-        assert_eq!(since_after(24_000, Change::SweepTo(8)), None);
+    let mut lone = Lone::new(&empty);
+    (0..10).for_each(|_| drop(lone.put(1)));
+    let key = Row::new(lone.shard, "k").cell(layout::Kind::Goal).0;
+    for (rules, at_ms, change, goal, stored) in [
+        (Rules::Wide, 1, Change::Compact(3), Some((3, 1)), None),
+        (Rules::Wide, 2, Change::Compact(4), Some((3, 1)), Some("01 | 06 01")),
+        (Rules::Wide, 9, Change::Compact(5), Some((3, 1)), Some("01 | 06 01")),
+        (Rules::Wide, 16, Change::SweepTo(3), Some((5, 9)), None),
+        (Rules::Wide, 17, Change::Compact(6), Some((5, 9)), Some("01 | 0a 09")),
+        (Rules::First, 18, Change::Sweep, None, None),
+        (Rules::First, 20, Change::Compact(7), Some((7, 1_020)), None),
+        (Rules::First, 30, Change::Compact(8), Some((8, 1_020)), None),
+    ] {
+        lone.meta.last_time = Timestamp(at_ms);
+        lone.under(rules, change).unwrap();
+        let pending = upkeep::pending_sweep(&lone.state, lone.shard, "k").unwrap();
+        assert_eq!(pending.map(|sweep| (sweep.compacted, sweep.since.0)), goal, "at {at_ms}");
+        let encoded = View::get(&lone.state, &key).unwrap();
+        assert_eq!(encoded.is_some(), stored.is_some(), "at {at_ms}");
+        if let Some((encoded, text)) = encoded.zip(stored) {
+            check(cell::read(&encoded).unwrap().1, text);
+        }
     }
 }
 

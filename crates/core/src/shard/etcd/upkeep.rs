@@ -40,7 +40,7 @@ pub(crate) fn retention_ms(view: &dyn View, shard: AnyShard, name: &str) -> Resu
 /// A sweep that has not ended.
 #[derive(Debug, Clone, Copy)]
 pub struct PendingSweep {
-    /// The time of the last compaction.
+    /// The time and the revision of the compaction that it works toward.
     pub since: Timestamp,
     pub compacted: Revision,
     /// It has ended for all compactions up to this revision.
@@ -50,10 +50,10 @@ pub struct PendingSweep {
 }
 
 pub fn pending_sweep(view: &dyn View, shard: AnyShard, name: &str) -> Result<Option<PendingSweep>, Fatal> {
-    inspect(view, shard, name, |Draft { head, .. }| {
-        let (compacted, passed) = (head.compacted, head.credited_to.max(head.swept_to.0));
-        let is_readable = head.whole_from < compacted;
-        Ok(head.sweep_at.map(|since| PendingSweep { since, compacted, passed, is_readable }))
+    inspect(view, shard, name, |draft| {
+        let Some((compacted, since)) = draft.goal()? else { return Ok(None) };
+        let (passed, is_readable) = (draft.head.passed(), draft.head.whole_from < compacted);
+        Ok(Some(PendingSweep { since, compacted, passed, is_readable }))
     })
 }
 
