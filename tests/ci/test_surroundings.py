@@ -133,6 +133,11 @@ class Signals(Clone):
         self.interrupt("up", "c++*unity_00*", os.kill, signal.SIGTERM)
         self.assertEqual(list(self.cache.glob("*/librocksdb.a")), [])
 
+    def test_ctrl_c_during_the_download_does_not_compile_rocksdb_instead(self):
+        self.mock("micromamba", 'trap "exit 1" INT; touch "$MOCKS/hangs"; while :; do sleep 0.1; done')
+        self.interrupt("up", "never", os.killpg, signal.SIGINT)
+        self.assertNotIn("compiling RocksDB", self.output())
+
     def test_ctrl_c_ends_the_cargo_in_the_background(self):
         self.fill_cache()
         self.interrupt("test", "cargo?*--no-run*", os.killpg, signal.SIGINT)
@@ -154,6 +159,19 @@ class Settings(Clone):
         first, second = (self.mocks / "builds").read_text().splitlines()
         self.assertEqual(first, second)
         self.assertTrue(first.startswith(f"{self.dir}/built {self.dir}/cache/"), first)
+
+    def test_a_fetched_library_is_used_in_a_terminal_without_micromamba(self):
+        self.fill_cache()
+        programs = self.dir / "programs"
+        programs.mkdir()
+        for folder in self.variables["PATH"].split(os.pathsep):
+            for program in Path(folder).absolute().glob("*"):
+                if program.name != "micromamba" and not (programs / program.name).is_symlink():
+                    (programs / program.name).symlink_to(program)
+        self.ends(self.start("up --build-only"))
+        self.ends(self.start("up --build-only", PATH=str(programs)))
+        first, second = (self.mocks / "builds").read_text().splitlines()
+        self.assertEqual(first, second)
 
     def test_two_commands_can_copy_the_binary_at_once(self):
         self.fill_cache()
