@@ -14,6 +14,7 @@ use quoring_api::{
     error::Error,
     ids::{GroupId, NodeId},
 };
+use quoring_core::ring::map::IndexedMap;
 use tokio::{
     sync::Notify,
     time::{Instant, timeout},
@@ -54,9 +55,10 @@ pub(in crate::node) async fn run(node: Arc<Node>) {
     while !node.is_stopping() {
         let groups = node.host.all();
         let voters: Vec<Voters> = groups.iter().map(|group| group.voter_sets()).collect();
-        let peers = peers(&node, &groups);
+        let map = node.router.map();
+        let peers = peers(&node, &groups, map.as_deref());
         node.contacts.lock().tick(&peers, Instant::now());
-        reach::update(&node);
+        reach::update(&node, map.as_deref());
         for peer in peers {
             poll(&node, peer, &polls, &news);
         }
@@ -93,12 +95,14 @@ pub(in crate::node) async fn run(node: Arc<Node>) {
     }
 }
 
-fn peers(node: &Node, groups: &[Arc<Group>]) -> BTreeSet<NodeId> {
+fn peers(node: &Node, groups: &[Arc<Group>], map: Option<&IndexedMap>) -> BTreeSet<NodeId> {
     let mut peers: BTreeSet<NodeId> = groups.iter().flat_map(|group| group.members().into_keys()).collect();
-    if let Some(map) = node.router.map() {
+    if let Some(map) = map {
         peers.extend(map.coordinators.keys().copied());
         // A group that has not begun has no members except those in the map.
         let shards = groups.iter().filter_map(|group| map.shard(group.id()));
+        // A node that starts has its map before its groups. A peer that it does not ask counts as silent.
+        let shards = shards.chain(node.id().into_iter().flat_map(|me| map.shards_of(me)));
         peers.extend(shards.flat_map(|(_, shard)| shard.replicas.iter().copied()));
     }
     if let Some(me) = node.id() {

@@ -1,5 +1,7 @@
 //! Tells the router whether this node is cut off, from the answers to the exchanges of clocks.
 
+use quoring_core::ring::map::IndexedMap;
+
 use crate::{
     cluster::{peer::ConnectionClass, router::reach::Reach},
     node::state::Node,
@@ -8,14 +10,15 @@ use crate::{
 /// A peer that has not answered for this long is out of reach, milliseconds. It is asked every second.
 const CUT_OFF_AFTER_MS: u64 = 4_000;
 
-pub(super) fn update(node: &Node) {
-    let Some((map, me)) = node.router.map().zip(node.id()) else { return };
+/// The node must ask the replicas that its shards have in this map.
+pub(super) fn update(node: &Node, map: Option<&IndexedMap>) {
+    let Some((map, me)) = map.zip(node.id()) else { return };
     let silent_ms = node.contacts.lock().silent_ms();
     let hears = |other| match silent_ms.get(&other) {
         Some(silent_ms) => *silent_ms < CUT_OFF_AFTER_MS,
         None => other == me || node.links.is_connected(other, ConnectionClass::Main),
     };
-    let reach = Reach::judge(&map, me, &hears, &|other| node.links.is_down(other));
+    let reach = Reach::judge(map, me, &hears, &|other| node.links.is_down(other));
     if node.router.reach().send_if_modified(|known| std::mem::replace(known, reach) != reach)
         && reach == Reach::CutOff
     {

@@ -72,3 +72,17 @@ async fn a_stall_during_a_compaction_ends_no_watch() {
     cluster.nodes[0].resume();
     assert_eq!(revisions(&watch.events(8).await), Vec::from_iter(2..10));
 }
+
+#[tokio::test]
+async fn a_restarted_worker_does_not_believe_that_it_is_cut_off() {
+    let cluster = Cluster::start("etcd-restart", Spec { shards: 1, ..Spec::three_workers() }).await;
+    let worker = cluster.worker(0);
+    for _ in 0..2 {
+        worker.kill();
+        worker.start();
+        cluster.until_healthy().await;
+        until_ok(async || Etcd::plain(worker.port).await.put("k", "").await).await;
+    }
+    let log = std::fs::read_to_string(&worker.log).unwrap();
+    assert!(!log.contains("is cut off"), "{log}");
+}
