@@ -12,7 +12,10 @@ use tokio::time::{Instant, sleep};
 use super::datacenter::Datacenter;
 use crate::{
     http::{error::Problem, routing::request::Call},
-    runtime::{memory::Reservation, tasks::spawn_blocking},
+    runtime::{
+        memory::{MemoryBudget, Reservation},
+        tasks::spawn_blocking,
+    },
 };
 
 /// The room that needs no reservation. The number of requests in flight limits such answers.
@@ -25,6 +28,10 @@ const INLINE_ROOM_BYTES: usize = 1 << 20;
 /// The pause of a request that waits for the removal of a deleted tree.
 pub(super) const SWEEP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Such a request keeps one part in this many of its time for its last attempt. A write that the deadline
+/// cuts off has an unknown outcome, although each attempt before it has done nothing.
+const LAST_ATTEMPT_DIVISOR: u32 = 3;
+
 /// An answer, and the memory for it and for its JSON.
 pub(super) struct Answered {
     pub(super) answer: Answer,
@@ -32,25 +39,34 @@ pub(super) struct Answered {
 }
 
 /// Asks with at least this room, and with more until the answer fits.
-pub(super) async fn ask<F: Future<Output = Result<Answer, Error>>>(
+pub(super) fn ask<F: Future<Output = Result<Answer, Error>>>(
     call: &Call,
+    room: u64,
+    ask: impl Fn(u64) -> F,
+) -> impl Future<Output = Result<Answered, Problem>> {
+    ask_within(&call.gateway.response_memory, call.deadline, room, ask)
+}
+
+async fn ask_within<F: Future<Output = Result<Answer, Error>>>(
+    budget: &MemoryBudget,
+    deadline: Instant,
     mut room: u64,
     ask: impl Fn(u64) -> F,
 ) -> Result<Answered, Problem> {
-    let budget = &call.gateway.response_memory;
+    let last_attempt = deadline - deadline.saturating_duration_since(Instant::now()) / LAST_ATTEMPT_DIVISOR;
     loop {
         // The eighth is for an answer that grows meanwhile.
         let offered = FREE_ROOM_BYTES.max(room + room / 8);
         let memory = match offered {
             FREE_ROOM_BYTES => budget.nothing(),
-            _ => budget.reserve_until((offered as f64 * MEMORY_PER_ROOM) as usize, call.deadline).await?,
+            _ => budget.reserve_until((offered as f64 * MEMORY_PER_ROOM) as usize, deadline).await?,
         };
         match ask(offered).await? {
-            Answer::NeedsRoom(needed) if Instant::now() < call.deadline => room = needed,
+            Answer::NeedsRoom(needed) if Instant::now() < deadline => room = needed,
             Answer::NeedsRoom(_) => {
                 return Err(Error::Busy("the answer grows faster than it is read".into()).into());
             }
-            Answer::Sweeping if Instant::now() + 2 * SWEEP_POLL_INTERVAL < call.deadline => {
+            Answer::Sweeping if Instant::now() + SWEEP_POLL_INTERVAL < last_attempt => {
                 drop(memory);
                 sleep(SWEEP_POLL_INTERVAL).await;
             }
@@ -86,5 +102,28 @@ impl Answered {
             return render();
         }
         spawn_blocking(render).await.map_err(|error| Error::Unknown(error.to_string()))?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout_at;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_deadline_cuts_off_no_attempt_during_a_sweep() {
+        let budget = MemoryBudget::new(1 << 20, "answers", metrics::Gauge::noop());
+        for attempt in [10, 300, 700, 1_500].map(Duration::from_millis) {
+            let began = Instant::now();
+            let deadline = began + Duration::from_secs(6);
+            let write = async |_| {
+                let ended = timeout_at(deadline, sleep(attempt)).await;
+                ended.map(|()| Answer::Sweeping).map_err(|_| Error::Unknown("cut off".into()))
+            };
+            let answered = ask_within(&budget, deadline, 0, write).await;
+            assert!(answered.is_ok_and(|it| it.answer == Answer::Sweeping), "{attempt:?}");
+            assert!(began.elapsed() > Duration::from_secs(3), "it hardly waits for the sweep");
+        }
     }
 }
