@@ -49,6 +49,8 @@ pub struct Holds {
     pub(super) signals: Signals,
     /// The commands that go before those of any request.
     pub(crate) prelude: Prelude,
+    /// How often this replica has stored a cell that the name index has.
+    pub(crate) stored_names: AtomicU64,
 }
 
 struct Hold {

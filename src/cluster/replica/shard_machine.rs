@@ -1,7 +1,7 @@
 //! A shard's state machine on top of the store. It decodes an entry, passes each proposal to
 //! [`additions::apply_proposal`], and carries out the effects.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
 use quoring_api::{
@@ -77,6 +77,7 @@ impl Machine for ShardMachine {
             counters: &mut self.counters,
             noted: &mut self.noted,
             has_changed_ranges: false,
+            stored_names: 0,
             changed: self.holds.journal.begin(),
         };
         // A refund needs the time of the last entry, so the time resumes only behind it. Otherwise a shard
@@ -146,6 +147,7 @@ impl Machine for ShardMachine {
         if cells.has_changed_ranges {
             self.holds.locks.note_ranges(range_intents(&cells, self.shard.group).map_err(fatal)?);
         }
+        self.holds.stored_names.fetch_add(cells.stored_names, Relaxed);
         self.holds.journal.record(cells.changed);
         Ok(Replies(replies))
     }
@@ -221,6 +223,7 @@ struct Cells<'t, 'db> {
     counters: &'t mut Option<Bytes>,
     noted: &'t mut Noted,
     has_changed_ranges: bool,
+    stored_names: u64,
     changed: Option<Changed>,
 }
 
@@ -251,6 +254,7 @@ impl shard::view::State for Cells<'_, '_> {
         if key == self.meta {
             *self.counters = Some(value.clone());
         }
+        self.stored_names += u64::from(shard::keys::is_of_indexed_cell(&key));
         self.noted.key(&key, Some(&value));
         self.note(&key);
         self.txn.put(key, value);

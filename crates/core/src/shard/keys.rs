@@ -445,6 +445,12 @@ pub(super) fn is_indexed(key: &[u8]) -> bool {
     keyspace_cell(key).is_none_or(|(_, letter)| letter == KEYSPACE_HEAD)
 }
 
+/// Returns whether any key is that of a cell which the name index has. It is not for programs.
+#[doc(hidden)]
+pub fn is_of_indexed_cell(key: &[u8]) -> bool {
+    key.first() == Some(&CELL) && is_indexed(key)
+}
+
 /// Returns whether a key is removed soon after it was written, in the ordinary course of things. The pending
 /// index does not count, because ranges scan it, and so need its removed entries to be compacted.
 pub fn is_short_lived(key: &[u8]) -> bool {

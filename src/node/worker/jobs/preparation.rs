@@ -3,7 +3,7 @@
 //! Only the shard's state is durable. The wish is in the leader's memory, so a coordinator or a command that
 //! dies leaves nothing behind for long.
 
-use std::{mem, time::Duration};
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use futures_util::future::try_join_all;
 use quoring_api::{
@@ -45,14 +45,30 @@ const PREPARATION_TTL: Duration = Duration::from_secs(120);
 /// It gives way to another position after this time. Two callers would otherwise undo each other's work.
 const PREPARATION_PRECEDENCE: Duration = Duration::from_secs(10);
 
-/// A round has one step for each such time that the round before it took, and at most this many. Single steps
-/// in a busy log would never catch up with a load of ascending names.
-const PREPARATION_TIME_PER_STEP: Duration = Duration::from_millis(40);
-const MAX_PREPARATION_STEPS: u128 = 16;
+/// The entries that a preparation passes for each name that is written meanwhile. A load of ascending names
+/// writes ahead of the copy, so a fixed pace might never catch up. At this pace the index grows by about
+/// half.
+///
+/// Reads wait while a round is applied. A round therefore follows the work of the writes, and not the time
+/// that they take: a slow round would otherwise make the next one larger, and slower still.
+const PREPARED_ENTRIES_PER_NAME: u64 = 3;
+
+/// The most steps of a round, which must end within the time limit of one step.
+const MAX_PREPARATION_STEPS: u64 = 64;
 
 #[derive(Default)]
 pub(super) struct PrepareChild {
-    last_round: Duration,
+    /// The shard's count of stored names when the last round began.
+    stored_names: Option<u64>,
+}
+
+impl PrepareChild {
+    /// Begins a round, and returns the number of its steps.
+    fn begin_round(&mut self, stored_names: u64) -> u64 {
+        let written =
+            self.stored_names.replace(stored_names).map_or(0, |then| stored_names.saturating_sub(then));
+        (1 + written * PREPARED_ENTRIES_PER_NAME / MAX_INDEX_STEP_CELLS as u64).min(MAX_PREPARATION_STEPS)
+    }
 }
 
 impl Job for PrepareChild {
@@ -71,11 +87,9 @@ impl Job for PrepareChild {
         }
         let step =
             AddedProposal::PrepareSplit { at: goal(&shard.group)?, max_entries: MAX_INDEX_STEP_CELLS as u32 };
-        let (step, began) = (rpc::encode(&<AnyProposal>::Added(step)), Instant::now());
-        let steps = (mem::take(&mut self.last_round).as_millis() / PREPARATION_TIME_PER_STEP.as_millis())
-            .clamp(1, MAX_PREPARATION_STEPS);
+        let step = rpc::encode(&<AnyProposal>::Added(step));
+        let steps = self.begin_round(shard.group.holds().stored_names.load(Relaxed));
         try_join_all((0..steps).map(|_| shard.group.propose(step.clone(), step_deadline()))).await?;
-        self.last_round = began.elapsed();
         Ok(true)
     }
 }
@@ -140,4 +154,24 @@ pub(in crate::node) async fn middle(
         return Ok(last);
     }
     find_split_point(node, id, arc).await.inspect(|found| *group.last_middle().lock() = *found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rounds_overtake_ascending_names_and_stay_small_beside_few() {
+        const FIRST_NAMES: u64 = 1_000_000;
+        for (names_per_round, most_steps) in [(0, 1), (600, 1), (5_000, 8), (40_000, 59)] {
+            let (mut job, mut names, mut passed) = (PrepareChild::default(), FIRST_NAMES, 0);
+            while passed < names {
+                let steps = job.begin_round(names);
+                assert!(steps <= most_steps, "{steps} steps beside {names_per_round} names");
+                passed += steps * MAX_INDEX_STEP_CELLS as u64;
+                names += names_per_round;
+                assert!(names < FIRST_NAMES * 5 / 3, "{names_per_round} names in a round outrun the copy");
+            }
+        }
+    }
 }
