@@ -6,7 +6,7 @@ use rand::Rng as _;
 use serde_json::{Value, json};
 
 use super::{backups::until_done, log_compaction::snapshots, schedules};
-use crate::harness::{Cluster, HEAL, Http, START, Spec, decided, eventually, quoring};
+use crate::harness::{Cluster, HEAL, Http, Node, START, Spec, decided, eventually, quoring};
 
 async fn put_noise(node: Http, name: &str, values: usize, bytes: usize) {
     for key in 0..values {
@@ -14,6 +14,15 @@ async fn put_noise(node: Http, name: &str, values: usize, bytes: usize) {
         rand::rng().fill_bytes(&mut value);
         decided(node.put(format!("/kv/{name}{key}"), value)).await.is(200);
     }
+}
+
+async fn until_has(cluster: &Cluster, worker: &Node, key: &str) {
+    cluster.until_healthy().await;
+    eventually("the worker has caught up", START, async || {
+        let status = worker.http().head(format!("/kv/{key}?consistency=stale")).await.status;
+        (status == 200).then_some(()).ok_or(status.to_string())
+    })
+    .await;
 }
 
 async fn back_up(node: Http, to: &str, base: Option<&str>) -> Value {
@@ -38,6 +47,18 @@ async fn the_child_of_a_split_has_its_index_from_the_start() {
     assert_eq!(first_seen.await["state"], "complete");
     let deleted = decided(node.delete("/kv?prefix=3/49")).await.is(200).json();
     assert_eq!(deleted["deleted"], 111);
+}
+
+#[tokio::test]
+async fn a_middle_that_no_split_is_prepared_for_follows_the_data() {
+    let spec = Spec { shards: 1, partitioner: "ordered", ..Spec::one() };
+    let cluster = Cluster::start("forgotten-middle", spec).await;
+    let node = cluster.any();
+    put_noise(node, "a", 4, 100).await;
+    decided(node.call("POST", "/cluster/shards/1/split?dry_run=true")).await.is(200);
+    put_noise(node, "z", 9, 1_000).await;
+    let (_, at) = cluster.split(1, "").await;
+    assert!(at.starts_with("7a"), "{at} does not begin with a z");
 }
 
 #[tokio::test]
@@ -90,26 +111,37 @@ async fn a_chain_stays_while_its_successor_is_damaged() {
     schedules::until(&cluster, "the pruning is held back", damage_closed_chains).await;
 }
 
+/// The log from before the split has the writes of both halves, so it follows the size of both.
+#[tokio::test]
+#[ignore = "writes 200 MiB: .ci/test release"]
+async fn a_split_during_a_restart_costs_no_snapshot() {
+    let cluster = Cluster::start("split-while-away", Spec { shards: 1, ..Spec::three_workers() }).await;
+    let (node, away) = (cluster.nodes[0].http(), cluster.leader_and_followers("a").await.0);
+    put_noise(node, "data", 120, 1 << 20).await;
+    until_has(&cluster, away, "data119").await;
+    away.kill();
+    put_noise(node, "missed", 52, 1 << 20).await;
+    cluster.split(1, "?at=4000000000000000").await;
+    // These writes make the logs of both halves due for a compaction.
+    put_noise(node, "later", 32, 1 << 20).await;
+    away.start();
+    for key in 0..32 {
+        until_has(&cluster, away, &format!("later{key}")).await;
+    }
+    assert_eq!(snapshots(away).await, 0);
+}
+
 #[tokio::test]
 #[ignore = "writes 400 MiB: .ci/test release"]
 async fn a_restart_costs_what_was_missed_and_a_snapshot_follows_the_setting() {
     let cluster = Cluster::start("long-log", Spec { shards: 1, ..Spec::three_workers() }).await;
     let (node, away) = (cluster.nodes[0].http(), cluster.leader_and_followers("a").await.0);
-    let has_key = async |key: &str| {
-        let path = format!("/kv/{key}?consistency=stale");
-        cluster.until_healthy().await;
-        eventually("the worker has caught up", START, async || {
-            let status = away.http().head(&path).await.status;
-            (status == 200).then_some(()).ok_or(status.to_string())
-        })
-        .await;
-    };
     put_noise(node, "data", 120, 1 << 20).await;
-    has_key("data119").await;
+    until_has(&cluster, away, "data119").await;
     away.kill();
     put_noise(node, "missed", 52, 1 << 20).await;
     away.start();
-    has_key("missed51").await;
+    until_has(&cluster, away, "missed51").await;
     assert_eq!(snapshots(away).await, 0);
 
     cluster.change_settings(&json!({ "transfer_bytes_per_second": "1MiB" })).await;
@@ -122,6 +154,6 @@ async fn a_restart_costs_what_was_missed_and_a_snapshot_follows_the_setting() {
     })
     .await;
     cluster.change_settings(&json!({ "transfer_bytes_per_second": "1GiB" })).await;
-    has_key("more219").await;
+    until_has(&cluster, away, "more219").await;
     assert_eq!(snapshots(away).await, 1);
 }

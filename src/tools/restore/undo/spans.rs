@@ -106,3 +106,54 @@ pub(crate) async fn verify_selection(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use quoring_api::{
+        command::{Action, Command, Condition, RowOp, Timestamp, Value, Write},
+        ids::GroupId,
+    };
+    use quoring_core::{
+        ring::map::sample,
+        shard::{Shard, machine},
+    };
+
+    use super::*;
+    use crate::runtime::backup::{Head, Location, Sink, Writer};
+
+    /// Each lookup decompresses a frame, so thousands of them would read the backup many times.
+    #[tokio::test]
+    async fn few_rows_are_looked_up_and_many_take_one_pass() {
+        let write = |row: usize| {
+            let mut noise = vec![0_u8; 64 << 10];
+            rand::fill(&mut noise[..]);
+            let value: Value = Value { bytes: noise.into(), content_type: None, ttl_ms: None };
+            let action = Action::Put { column: "c".into(), value };
+            Write {
+                row: row.to_string(),
+                ops: vec![RowOp { table: "t".into(), action, condition: Condition::Always }],
+            }
+        };
+        let (dir, head) = (tempfile::tempdir().unwrap(), Head::new("1".into(), Timestamp(1), &sample::map()));
+        let shard = Shard { group: GroupId(1), partitioner: head.partitioner };
+        let command = Command { writes: (0..64).map(write).collect(), idempotency_key: None };
+        let (_, writes) =
+            machine::apply(&std::collections::BTreeMap::new(), shard, &command, Timestamp(1)).unwrap();
+        let place = Location::Path(dir.path().join("backup"));
+        let sink = Sink::create(&place).await.unwrap();
+        let mut writer = Writer::under(head.partitioner.into(), sink, head, None, None).unwrap();
+        writer.begin_shard(KeyRange::FULL).await.unwrap();
+        let pairs = writes.0.into_iter().filter_map(|(key, value)| Some((key.into(), value?)));
+        writer.write(pairs.collect()).await.unwrap();
+        writer.finish().await.unwrap();
+
+        let (backup, table) = (Backup::open(&place, None).await.unwrap(), Namespace::Table("t".into()));
+        let lookups = |rows: usize| {
+            let names = (0..rows).map(|row| row.to_string()).collect();
+            let (_, spans) = of(&backup, &table, &Selection { names, prefixes: Vec::new() });
+            Vec::from_iter(spans.iter().map(|span| span.only_row.is_some()))
+        };
+        assert_eq!(lookups(3), [true; 3]);
+        assert_eq!(lookups(60), [false]);
+    }
+}
