@@ -35,7 +35,7 @@ class Life:
     def __init__(self, nodes: Machines, loader: Loader, keys: int, split_bytes: int) -> None:
         self.nodes, self.loader, self.keys, self.split_bytes = nodes, loader, keys, split_bytes
         self.costs: dict[str, Usage] = {}
-        self.ratios: dict[str, float] = {}
+        self.figures: dict[str, float] = {}
         self.memory_bytes = 0
         self.split_times: list[float] = []
         for port in nodes.ports:
@@ -90,8 +90,10 @@ class Life:
         if self.split_times:
             start, end = self.split_times[0] - 1, self.split_times[-1] + 1
             spans = [self.bystander.between(0, start), self.bystander.between(start, end)]
-            before, during = (p99_ms([call for call in calls if call.kind == "list"]) for calls in spans)
-            self.ratios["p99 of lists during the splits, over that before them"] = during / before
+            before, during = ([call for call in calls if call.kind == "list"] for calls in spans)
+            self.figures["p99 of lists during the splits, over that before them"] = p99_ms(during) / p99_ms(before)
+            self.figures["p99 of lists before the splits, ms"] = p99_ms(before)
+            self.figures["slowest list during the splits, s"] = max(call.seconds for call in during)
 
     def reboot(self) -> None:
         away, missed = self.nodes.ports[2], range(self.keys // 20)
@@ -105,7 +107,7 @@ class Life:
             wait("the start", lambda: ask(away, "GET", "/readyz?check=caught-up")[0] == 200)
             wait("the marks", lambda: all(ask(away, "GET", f"{mark}?consistency=stale")[0] == 200 for mark in marks))
         missed_bytes = len(missed) * (len(key(0)) + self.loader.value_bytes)
-        self.ratios["bytes sent after a reboot, over those missed"] = self.costs["reboot"].sent_bytes / missed_bytes
+        self.figures["bytes sent after a reboot, over those missed"] = self.costs["reboot"].sent_bytes / missed_bytes
         self.rest()
 
     def backup(self) -> None:
@@ -127,8 +129,8 @@ class Life:
         full, increment = self.costs["full backup"], self.costs["scheduled increment"]
         # Reads of the destination cannot be told from reads of the store, so all of them count.
         moved = increment.sent_bytes + increment.read_bytes + stored_bytes(scheduled) - base_bytes
-        self.ratios["bytes of an increment, over a full backup's"] = moved / (full.sent_bytes + full_bytes)
-        self.ratios["time of an increment, over a full backup's"] = increment.seconds / full.seconds
+        self.figures["bytes of an increment, over a full backup's"] = moved / (full.sent_bytes + full_bytes)
+        self.figures["time of an increment, over a full backup's"] = increment.seconds / full.seconds
 
         lost = self.keys // 2
         wait("the delete", lambda: ask(self.nodes.ports[0], "DELETE", f"/kv/{key(lost)}")[0] == 404)
@@ -136,7 +138,7 @@ class Life:
             self.nodes.command("restore", str(scheduled), "--at=now", "--into=kv", f"--key={key(lost)}")
         self.check([lost])
         read_bytes = self.costs["undo of one key"].read_by_commands
-        self.ratios["bytes read by an undo, over the backup's size"] = read_bytes / base_bytes
+        self.figures["bytes read by an undo, over the backup's size"] = read_bytes / base_bytes
 
     def replace(self) -> None:
         old, new = self.nodes.ports[2], free_port()
@@ -164,17 +166,23 @@ class Life:
             wait("the delete", is_deleted)
             self.rest()
         share = self.costs["delete of a tenth"].cpu_seconds / self.costs["load"].cpu_seconds
-        self.ratios["CPU to delete a key, over that to load it"] = share * FOLDERS
+        self.figures["CPU to delete a key, over that to load it"] = share * FOLDERS
 
-    def restore(self) -> None:
+    def restore(self, name: str = "restore") -> None:
         self.bystander.stop()
         self.nodes.destroy(*self.nodes.ports)
-        with self.job("restore"):
+        with self.job(name):
             for port in self.nodes.ports:
                 self.nodes.start(port, "--restore")
             wait("the start", self.is_settled)
             self.nodes.command("restore", str(self.nodes.root / "scheduled"), "--at=now")
         self.check(random.sample(range(self.keys), 1000))
+
+    def restore_by(self, other: Path) -> None:
+        self.nodes.binary = other.resolve()
+        self.restore("restore by the other binary")
+        own, others = self.costs["restore"], self.costs["restore by the other binary"]
+        self.figures["time of a restore, over the other binary's"] = own.seconds / others.seconds
 
     def check(self, numbers: list[int]) -> None:
         for number in numbers:
@@ -190,7 +198,10 @@ def main() -> None:
     parser.add_argument("--loaders", type=int, default=16)
     parser.add_argument("--memory", help="of each node, such as 1GiB")
     parser.add_argument("--stages", nargs="*", choices=STAGES, default=STAGES, help="what follows the load")
+    parser.add_argument("--beside", type=Path, metavar="BINARY", help="restores the same backup afterwards")
     args = parser.parse_args()
+    if args.beside and "restore" not in args.stages:
+        parser.error("--beside needs the stage restore")
     if "restore" in args.stages and "backup" not in args.stages:
         parser.error("the stage restore needs the stage backup")
     # At any size, the shards split after two thirds of the load, as they do by default at 10 GB.
@@ -204,9 +215,12 @@ def main() -> None:
             print("|---" * 9 + "|")
             for stage in ["load", *(it for it in STAGES if it in args.stages)]:
                 getattr(life, stage)()
+            if args.beside:
+                life.restore_by(args.beside)
+            life.bystander.stop()
             print(f"\nbulk requests that were repeated, by status: {dict(life.loader.refusals)}")
-            for name, ratio in life.ratios.items():
-                print(f"{name}: {ratio:.3g}")
+            for name, figure in life.figures.items():
+                print(f"{name}: {figure:.4g}")
         finally:
             nodes.destroy(*nodes.running)
 
