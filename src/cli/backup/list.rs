@@ -52,7 +52,10 @@ impl List {
         let rows: Vec<_> = all.iter().map(row).collect();
         table::print(&["BACKUP", "TIME", "CLUSTER", "CELLS", "SIZE", "KEY", "CHAIN"], &rows)?;
         let whole = all.iter().filter(|backup| backup.chain == State::Whole).count();
-        print_line(&format!("\n{whole} of {} can be restored", all.len()))?;
+        print_line(&format!(
+            "\n{whole} of {} have a whole chain; quoring backup verify checks the data",
+            all.len()
+        ))?;
         if let Some((name, problem)) = all.iter().find_map(|it| Some((&it.name, it.problem.as_ref()?))) {
             print_line(&printable::line(&format!("{name}: {problem}")))?;
         }
