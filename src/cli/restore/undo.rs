@@ -101,7 +101,7 @@ impl Undo {
                 "nothing was restored: --prefix or --row is empty; omit it to restore everything",
             ));
         }
-        Ok(Selection { names, prefixes: self.prefix.clone() })
+        Ok(Selection { names: names.into_iter().collect(), prefixes: self.prefix.iter().cloned().collect() })
     }
 
     /// Restores into the destination. Only `--at` needs the cluster before the backup is verified.

@@ -1,6 +1,9 @@
 //! What is selected for an undo, and the parts of a backup that can hold it.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    ops::Bound::{Included, Unbounded},
+};
 
 use quoring_api::{
     ids::{KeyRange, Position},
@@ -14,11 +17,12 @@ use crate::runtime::backup::{Backup, Error};
 /// What follows the key of a large Terraform state in the keys of its chunks.
 const TERRAFORM_CHUNKS: &str = "/tfstate.";
 
-/// The rows or keys to restore. Without any name or prefix, those are all.
+/// The rows or keys to restore. Without any name or prefix, those are all. Each cell of a table is
+/// looked up here, and a script may name thousands of rows.
 #[derive(Default)]
 pub(crate) struct Selection {
-    pub(crate) names: Vec<String>,
-    pub(crate) prefixes: Vec<String>,
+    pub(crate) names: BTreeSet<String>,
+    pub(crate) prefixes: BTreeSet<String>,
 }
 
 impl Selection {
@@ -27,14 +31,28 @@ impl Selection {
     }
 
     pub(crate) fn has_row(&self, row: &str) -> bool {
-        self.is_all()
-            || self.names.iter().any(|name| name == row)
-            || self.prefixes.iter().any(|prefix| row.starts_with(prefix))
+        self.is_all() || self.names.contains(row) || self.has_prefix_of(row)
+    }
+
+    /// Whatever sorts between a row and its prefix has that prefix too. For example, with the prefixes `a`
+    /// and `ab`, the row `ac` first meets `ab`, and goes on with the `a` that both share.
+    fn has_prefix_of(&self, mut row: &str) -> bool {
+        while let Some(before) = self.prefixes.range::<str, _>((Unbounded, Included(row))).next_back() {
+            if row.starts_with(before) {
+                return true;
+            }
+            let shared = row.chars().zip(before.chars()).take_while(|(one, other)| one == other);
+            row = &row[..shared.map(|(letter, _)| letter.len_utf8()).sum()];
+        }
+        false
     }
 
     /// The key of a large Terraform state only lists its chunks, and is useless without them.
     pub(crate) fn has_consul_key(&self, key: &str) -> bool {
-        let is_state = |state: &str| self.names.iter().any(|name| name.trim_end_matches('/') == state);
+        let is_state = |state: &str| {
+            let later = self.names.range::<str, _>((Included(state), Unbounded));
+            later.take_while(|name| name.starts_with(state)).any(|name| name.trim_end_matches('/') == state)
+        };
         self.has_row(key) || key.rsplit_once(TERRAFORM_CHUNKS).is_some_and(|(state, _)| is_state(state))
     }
 }
@@ -62,8 +80,8 @@ pub(super) fn of<'n>(
 ) -> (&'n str, Vec<Span>) {
     let partitioner = backup.partitioner();
     let (table, names, prefixes) = match namespace {
-        Namespace::Datacenter(name) => (LEASE_TABLE, vec![consul::row(name)], Vec::new()),
-        Namespace::Table(name) if selection.is_all() => (&**name, Vec::new(), vec![String::new()]),
+        Namespace::Datacenter(name) => (LEASE_TABLE, [consul::row(name)].into(), BTreeSet::new()),
+        Namespace::Table(name) if selection.is_all() => (&**name, BTreeSet::new(), [String::new()].into()),
         Namespace::Table(name) => (&**name, selection.names.clone(), selection.prefixes.clone()),
     };
     let rows: BTreeSet<_> = names.into_iter().map(|row| (partitioner.position(&row), row)).collect();
@@ -121,6 +139,20 @@ mod tests {
     use super::*;
     use crate::runtime::backup::{Head, Location, Sink, Writer};
 
+    #[test]
+    fn a_row_is_selected_by_any_of_its_prefixes() {
+        let words = ["a", "ab", "abc", "abd", "ac", "aä", "aäb", "aö", "b"];
+        for chosen in 1..1 << words.len() {
+            let picked = words.iter().enumerate().filter(|(at, _)| chosen >> at & 1 == 1);
+            let prefixes = picked.map(|(_, word)| (*word).to_owned()).collect();
+            let selection = Selection { prefixes, ..Selection::default() };
+            for row in words.iter().chain(&["", "abz", "aü", "c"]) {
+                let is_selected = selection.prefixes.iter().any(|prefix| row.starts_with(prefix));
+                assert_eq!(selection.has_row(row), is_selected, "{row} by {:?}", selection.prefixes);
+            }
+        }
+    }
+
     /// Each lookup decompresses a frame, so thousands of them would read the backup many times.
     #[tokio::test]
     async fn few_rows_are_looked_up_and_many_take_one_pass() {
@@ -150,7 +182,7 @@ mod tests {
         let (backup, table) = (Backup::open(&place, None).await.unwrap(), Namespace::Table("t".into()));
         let lookups = |rows: usize| {
             let names = (0..rows).map(|row| row.to_string()).collect();
-            let (_, spans) = of(&backup, &table, &Selection { names, prefixes: Vec::new() });
+            let (_, spans) = of(&backup, &table, &Selection { names, prefixes: BTreeSet::new() });
             Vec::from_iter(spans.iter().map(|span| span.only_row.is_some()))
         };
         assert_eq!(lookups(3), [true; 3]);
