@@ -30,8 +30,10 @@ use crate::{
     types::{LogId, Replies, SnapshotMeta, StoredMembership, TypeConfig},
 };
 
-/// Size at which the batch of an `apply` call is written before the call ends, in bytes.
-const BATCH_MAX_BYTES: usize = 8 << 20;
+/// Size at which the batch of an `apply` call is written before the call ends, in bytes. The call then lets
+/// other tasks run. A replica that lags has seconds of entries at hand, and would otherwise keep its node
+/// from sending heartbeats.
+const BATCH_MAX_BYTES: usize = 1 << 20;
 
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
 
@@ -235,10 +237,14 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
             };
             waiting.extend(responder.map(|responder| (responder, replies)));
             pending = true;
-            if txn.bytes() >= BATCH_MAX_BYTES || txn.is_pinned {
+            let is_full = txn.bytes() >= BATCH_MAX_BYTES;
+            if is_full || txn.is_pinned {
                 let full = std::mem::replace(&mut txn, Txn::new(&data, &logs, space.id));
                 self.commit(full, &applied, &mut waiting)?;
                 pending = false;
+            }
+            if is_full {
+                tokio::task::yield_now().await;
             }
         }
         if pending {

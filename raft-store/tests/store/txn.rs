@@ -99,3 +99,14 @@ fn writes_after_a_range_deletion_are_kept() {
         ],
     ]);
 }
+
+#[tokio::test]
+async fn other_tasks_run_while_a_backlog_is_applied() {
+    let store = Store::open(Options::in_memory()).unwrap();
+    let (mut machine, reader) = (store.machine(1, Kv::default()).unwrap(), store.reader(1));
+    let put = |index: u8| entry(1, index.into(), command(&[Do::Put(vec![index], vec![0; 100 << 10])]));
+    let other = tokio::spawn(async move { reader.applied().map(|id| id.index) });
+    apply(&mut machine, (1..=40).map(put).collect()).await.unwrap();
+    let seen = other.await.unwrap();
+    assert!(seen.is_some_and(|index| index < 20), "the other task has first run at {seen:?}");
+}
