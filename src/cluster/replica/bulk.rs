@@ -3,18 +3,29 @@
 //! The log is a queue. A small write waits for all that entered before it, and a write that times out in it
 //! has an unknown outcome. Large writes therefore wait here. Each shard has a *window* of bytes,
 //! which shrinks when its writes take long. All shards of a node also share a rate while compactions lag.
+//!
+//! A window counts the [`weight`] of its writes. By their sizes alone, the smallest window would admit 10,000
+//! small keys, which are seconds of work where several shards share few CPUs.
 
 use std::{ops::RangeInclusive, time::Duration};
 
 use parking_lot::Mutex;
-use quoring_api::error::Error;
+use quoring_api::{command::Proposal, error::Error};
 use tokio::{
     sync::Notify,
     time::{Instant, sleep_until, timeout_at},
 };
 
-/// The size from which a write is large, bytes.
+use crate::cluster::rpc::shard::is_command;
+
+/// The weight from which a write is large, bytes.
 pub(super) const BULK_FROM_BYTES: usize = 64 << 10;
+
+/// An operation takes about as much CPU time as this many bytes of a value.
+const OPERATION_WEIGHT_BYTES: usize = 1 << 10;
+
+/// A shorter command has too few operations to matter, and is not decoded for its weight.
+const WEIGHED_FROM_BYTES: usize = 1 << 10;
 
 /// The range of a window, and its first size. A larger write enters alone.
 const BULK_WINDOW_BYTES: RangeInclusive<usize> = 1 << 20..=32 << 20;
@@ -28,6 +39,18 @@ const BULK_TIME_DIVISOR: u32 = 3;
 
 /// The rate of a node's large writes at the least debt of compactions, and at the most, bytes per second.
 const INDEBTED_RATES: [f64; 2] = [128e6, 1e6];
+
+/// Returns the size of an encoded proposal, and more for each operation of a command after the first.
+pub(super) fn weight(proposal: &[u8]) -> usize {
+    let mut operations = 0;
+    if proposal.len() >= WEIGHED_FROM_BYTES
+        && is_command(proposal)
+        && let Ok(Proposal::<&str, &[u8]>::Command(command)) = postcard::from_bytes(proposal)
+    {
+        operations = command.writes.iter().map(|write| write.ops.len()).sum();
+    }
+    proposal.len() + usize::saturating_sub(operations, 1) * OPERATION_WEIGHT_BYTES
+}
 
 /// When a node in debt admits its next large write.
 #[derive(Default)]
@@ -123,9 +146,27 @@ impl Drop for Admitted<'_> {
 #[cfg(test)]
 mod tests {
     use futures_util::future::join_all;
+    use quoring_api::command::{Action, Command, Condition, RowOp, Value, Write};
     use tokio::time::sleep;
 
     use super::*;
+    use crate::cluster::rpc::encode;
+
+    fn puts(rows: usize, columns: usize, bytes: usize) -> usize {
+        let value = Value { bytes: vec![0; bytes].into(), content_type: None, ttl_ms: None };
+        let action = Action::Put { column: "c".into(), value };
+        let op = RowOp { table: "t".into(), action, condition: Condition::Always };
+        let write = Write { row: "data/1/000000001".into(), ops: vec![op; columns] };
+        weight(&encode(&<Proposal>::Command(Command { writes: vec![write; rows], idempotency_key: None })))
+    }
+
+    #[test]
+    fn many_small_keys_are_a_large_write() {
+        assert!(puts(1, 1, 60_000) < BULK_FROM_BYTES && puts(50, 1, 100) < BULK_FROM_BYTES);
+        for weight in [puts(1_000, 1, 0), puts(1, 1_000, 0)] {
+            assert!(2 * weight > *BULK_WINDOW_BYTES.start(), "the smallest window admits two of {weight}");
+        }
+    }
 
     /// Sends 100 writes of 1 MiB at once to a log that takes ten a second. Returns the time of each in the
     /// log.

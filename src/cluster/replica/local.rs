@@ -30,7 +30,7 @@ use quoring_core::{
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
-    bulk::BULK_FROM_BYTES,
+    bulk::{self, BULK_FROM_BYTES},
     codec::encode,
     costs,
     evaluation::{run_in_turn, run_query},
@@ -96,9 +96,10 @@ pub async fn write(
         None => turns.note_other_write(),
     }
     // A step of a transaction does not wait, because its rows in other shards are locked meanwhile.
-    if command.len() >= BULK_FROM_BYTES && !is_step(&command) {
+    let weight = bulk::weight(&command);
+    if weight >= BULK_FROM_BYTES && !is_step(&command) {
         trace::enter(Phase::Queue);
-        admitted = Some(Box::pin(group.admit_bulk(command.len(), deadline)).await?);
+        admitted = Some(Box::pin(group.admit_bulk(command.len(), weight, deadline)).await?);
         waiting::check_serves(&group, epoch)?;
     }
     // A value crosses before its write claims any row, so the write then has its turn as a small one does.

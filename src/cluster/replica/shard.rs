@@ -260,9 +260,14 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
     }
 
     /// Waits until a large write may go on.
-    pub(super) async fn admit_bulk(&self, bytes: usize, deadline: Instant) -> Result<Admitted<'_>, Error> {
+    pub(super) async fn admit_bulk(
+        &self,
+        bytes: usize,
+        weight: usize,
+        deadline: Instant,
+    ) -> Result<Admitted<'_>, Error> {
         let pace = async { self.part().bulk_pace.wait(bytes, self.compaction_debt()).await };
-        self.part().bulk_window.enter(bytes, pace, deadline).await
+        self.part().bulk_window.enter(weight, pace, deadline).await
     }
 
     pub(crate) fn last_middle(&self) -> &Mutex<Option<Position>> {
