@@ -40,7 +40,7 @@
 //!
 //! [`Options`] bounds the block cache, the memtables of both instances, the newest log entries and the
 //! writer's queue; the index of the WAL takes 24 bytes for each entry. In addition, each group that is
-//! applying holds its batch and the overlay over it (1 MiB and one command, each), each running snapshot
+//! applying holds its batch and the overlay over it (8 MiB and one command, each), each running snapshot
 //! transfer holds one chunk, and readers hold what they have read.
 //!
 //! # What is not here

@@ -30,10 +30,12 @@ use crate::{
     types::{LogId, Replies, SnapshotMeta, StoredMembership, TypeConfig},
 };
 
-/// Size at which the batch of an `apply` call is written before the call ends, in bytes. The call then lets
-/// other tasks run. A replica that lags has seconds of entries at hand, and would otherwise keep its node
-/// from sending heartbeats.
-const BATCH_MAX_BYTES: usize = 1 << 20;
+/// Size at which the batch of an `apply` call is written before the call ends, in bytes.
+const BATCH_MAX_BYTES: usize = 8 << 20;
+
+/// An `apply` call lets other tasks run whenever its batch has grown by this many bytes. A replica that lags
+/// has seconds of entries at hand, and would otherwise keep its node from sending heartbeats.
+const YIELD_BYTES: usize = 1 << 20;
 
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
 
@@ -219,6 +221,7 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
                 ))));
             }
             applied.last = Some(entry.log_id);
+            let bytes_before = txn.bytes();
             let replies = match entry.payload {
                 EntryPayload::Blank => Replies::default(),
                 EntryPayload::Normal(command) => {
@@ -237,13 +240,13 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
             };
             waiting.extend(responder.map(|responder| (responder, replies)));
             pending = true;
-            let is_full = txn.bytes() >= BATCH_MAX_BYTES;
-            if is_full || txn.is_pinned {
+            let must_yield = txn.bytes() / YIELD_BYTES > bytes_before / YIELD_BYTES;
+            if txn.bytes() >= BATCH_MAX_BYTES || txn.is_pinned {
                 let full = std::mem::replace(&mut txn, Txn::new(&data, &logs, space.id));
                 self.commit(full, &applied, &mut waiting)?;
                 pending = false;
             }
-            if is_full {
+            if must_yield {
                 tokio::task::yield_now().await;
             }
         }
