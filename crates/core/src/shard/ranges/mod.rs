@@ -37,6 +37,7 @@
 //! bookings at step 3, so Bob would commit as well, and the room would have six.
 
 mod extension;
+mod folder;
 mod found;
 pub(super) mod intents;
 pub(super) mod pending;

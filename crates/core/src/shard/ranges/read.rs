@@ -1,15 +1,16 @@
-//! Reads a shard's parts of a transaction's ranges from the name index.
+//! Reads a shard's parts of a transaction's ranges from the name index, or from a [folder]'s cells.
 //!
 //! A step does this at every replica, so the work is bounded by counts and never by time. It reads no cell
 //! outside its arc, because those differ between replicas.
 
-use std::ops::ControlFlow;
+use std::{borrow::Cow, ops::ControlFlow};
 
 use bytes::Bytes;
 use quoring_api::{command::ScannedRow, ids::KeyRange};
 
 use super::{
     extension::Extension,
+    folder::{self, StoredCell},
     found::{Amount, Found},
     intents::{self, RangeIntent},
     pending,
@@ -88,6 +89,13 @@ enum End {
     OverBudget,
 }
 
+/// What a walk has read of a cell.
+enum Seen<'a> {
+    /// Its entry in the index, which is its header.
+    Entry(&'a [u8]),
+    Whole(&'a Bytes),
+}
+
 struct Walk<'a> {
     view: &'a dyn View,
     shard: AnyShard,
@@ -103,10 +111,21 @@ impl Walk<'_> {
         if pending::may_change(self.view, self.shard, self.meta, range, arc)? {
             return Ok(End::Locked);
         }
+        if let Some(cells) = folder::scan(self.view, self.shard.partitioner, self.meta, (range, arc))? {
+            rows.reserve(cells.len());
+            for StoredCell { row, column, encoded } in cells {
+                let cell = (row.into(), column.into(), Seen::Whole(&encoded));
+                if let Some(end) = self.visit(range, arc, cell, rows)? {
+                    return Ok(end);
+                }
+            }
+            return Ok(End::Read);
+        }
         let ((from, to), mut end) =
             (self.meta.name_index(self.shard.group).entries_in(&range.table, range.read_names()), None);
         try_scan(self.view, (&from, &to), false, |key, entry| {
-            end = self.visit(range, arc, (key, entry), rows)?;
+            let (_, row, column) = keys::read_name(key)?;
+            end = self.visit(range, arc, (row, column.into(), Seen::Entry(entry)), rows)?;
             Ok(if end.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
         Ok(end.unwrap_or(End::Read))
@@ -116,10 +135,10 @@ impl Walk<'_> {
         &mut self,
         range: &Range,
         arc: KeyRange,
-        (key, entry): (&[u8], &[u8]),
+        (row, column, seen): (Cow<'_, str>, Cow<'_, str>, Seen<'_>),
         rows: &mut Vec<ScannedRow>,
     ) -> Result<Option<End>, Fatal> {
-        let (table, row, column) = keys::read_name(key)?;
+        let table = range.table.as_str();
         let is_new_row = rows.last().is_none_or(|last| last.row != row);
         // The walk ascends, so it reads all of a descending range. The gateway has narrowed that one.
         if !range.reverse && range.is_cut(rows) && (is_new_row || matches!(range.purpose, Purpose::Exists(_)))
@@ -134,25 +153,30 @@ impl Walk<'_> {
         if !arc.contains(position) || range.column.as_deref().is_some_and(|only| only != column) {
             return Ok(None);
         }
-        let (header, _) = cell::read(entry)?;
+        let (header, value) = match seen {
+            Seen::Entry(entry) => cell::read(entry)?,
+            Seen::Whole(encoded) => cell::read(encoded)?,
+        };
         if !header.is_live(self.meta.last_time) {
-            let frozen_at = intents::frozen_at(self.view, self.meta, &self.held, &table, position, &row)?;
+            let frozen_at = intents::frozen_at(self.view, self.meta, &self.held, table, position, &row)?;
             return Ok(frozen_at.is_some_and(|at| header.is_live(at)).then_some(End::Locked));
         }
-        let mut cell = if range.purpose == Purpose::Values {
+        let mut cell = if let Seen::Whole(encoded) = seen {
+            cell::build(&header, encoded.slice_ref(value))
+        } else if range.purpose == Purpose::Values {
             // A view that has spent its budget finds nothing.
-            let Some(stored) = self.view.get(&keys::cell(&table, position, &row, column))? else {
+            let Some(stored) = self.view.get(&keys::cell(table, position, &row, &column))? else {
                 return Ok(Some(End::OverBudget));
             };
             cell::decode(&stored)?
         } else {
             cell::build(&header, Bytes::new())
         };
-        self.amount.add_cell(&row, column, &cell);
+        self.amount.add_cell(&row, &column, &cell);
         if range.is_list() {
-            leases::add_note(self.view, self.meta.revised, position, [&table, &row, column], &mut cell)?;
+            leases::add_note(self.view, self.meta.revised, position, [table, &row, &column], &mut cell)?;
         }
-        let cell = (column.to_owned(), cell);
+        let cell = (column.into_owned(), cell);
         match rows.last_mut().filter(|_| !is_new_row) {
             Some(last) => last.columns.push(cell),
             None => rows.push(ScannedRow {
