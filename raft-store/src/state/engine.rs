@@ -31,7 +31,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::statistics::Ticker;
-use rocksdb::{DB, IngestExternalFileOptions, LiveFile, WriteBatch};
+use rocksdb::{DB, IngestExternalFileOptions, LiveFile, ReadOptions, WriteBatch};
 
 use crate::{
     codec::keys::{DataKey, space_file_end},
@@ -63,6 +63,8 @@ pub(crate) struct Staging {
 /// The data instance.
 pub(crate) struct Data {
     pub(crate) db: DB,
+    /// The default options, which the binding would otherwise build for each lookup.
+    lookup: ReadOptions,
     pub(super) staging: Staging,
     groups: RwLock<BTreeMap<u64, Arc<DataGroup>>>,
     next_space: AtomicU64,
@@ -120,6 +122,7 @@ impl Data {
         });
         let data = Data {
             db,
+            lookup: ReadOptions::default(),
             staging,
             groups: RwLock::new(groups.collect()),
             next_space: AtomicU64::new(largest.map_or(0, |largest| largest + 1)),
@@ -339,7 +342,8 @@ impl Data {
     /// Reads one cell.
     pub(super) fn get(&self, space: u64, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let key = DataKey::Cell(space, key).encode();
-        let value = self.db.get_pinned(&key).map_err(|error| self.read_error_at(error, &key))?;
+        let value =
+            self.db.get_pinned_opt(&key, &self.lookup).map_err(|error| self.read_error_at(error, &key))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, btree_map};
 use std::iter::Peekable;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -138,7 +139,7 @@ impl View {
     pub fn scan_bounded(&self, from: &[u8], to: Option<&[u8]>, max_deleted: u64) -> Scan<'_> {
         let mut read = scan_options(self.space.id, from, to);
         read.set_max_skippable_internal_keys(max_deleted);
-        Scan { unread: Some(DataKey::Cell(self.space.id, from).encode()), ..self.scan_with(read) }
+        Scan { start: Some(DataKey::Cell(self.space.id, from).encode()), ..self.scan_with(read) }
     }
 
     /// Returns the cells of [`View::scan`] in descending order.
@@ -209,13 +210,20 @@ pub(super) struct Overlay<'a> {
     pub(super) space: u64,
 }
 
+/// Where the cell is at which a scan stands.
+#[derive(Clone, Copy)]
+enum Place<'a> {
+    Database,
+    Overlay(&'a [u8], &'a Bytes),
+}
+
 /// Iterator over keys and values in key order. Ends after an error.
 pub struct Scan<'a> {
     data: &'a Data,
     cells: DBRawIteratorWithThreadMode<'a, DB>,
     overlay: Option<Overlay<'a>>,
-    /// For a bounded scan: the lowest key of the database that it has not passed.
-    unread: Option<Vec<u8>>,
+    /// For a bounded scan: the key of the database at which it began.
+    start: Option<Vec<u8>>,
     /// For a scan that goes on beyond its bound: its view, and the end of its range.
     rest: Option<(&'a View, Option<Vec<u8>>)>,
     /// The key of the database that was returned last, and whether `cells` is still there. It moves on only
@@ -233,7 +241,7 @@ impl<'a> Scan<'a> {
             data,
             cells,
             overlay: None,
-            unread: None,
+            start: None,
             rest: None,
             last: Default::default(),
             failed: false,
@@ -250,7 +258,7 @@ impl<'a> Scan<'a> {
             data,
             cells,
             overlay: Some(overlay),
-            unread: None,
+            start: None,
             rest: None,
             last: Default::default(),
             failed: false,
@@ -263,14 +271,64 @@ impl<'a> Scan<'a> {
         self.is_incomplete
     }
 
-    fn take_cell(&mut self) -> Option<(Bytes, Bytes)> {
-        let (key, value) = self.cells.item()?;
-        key.clone_into(&mut self.last.0);
-        self.last.1 = true;
-        Some((Bytes::copy_from_slice(&key[CELL_PREFIX_BYTES..]), Bytes::copy_from_slice(value)))
+    /// Lends the remaining cells to a visitor until it breaks, and copies none. It is not for programs.
+    #[doc(hidden)]
+    pub fn visit(
+        &mut self,
+        mut visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        while let Some((key, value)) = self.advance()?.and_then(|place| self.cell_at(place)) {
+            if visit(key, value).is_break() {
+                break;
+            }
+        }
+        Ok(())
     }
 
-    fn step(&mut self) -> Option<(Bytes, Bytes)> {
+    fn cell_at(&self, place: Place<'a>) -> Option<(&[u8], &[u8])> {
+        match place {
+            Place::Database => Some((&self.last.0[CELL_PREFIX_BYTES..], self.cells.value()?)),
+            Place::Overlay(key, value) => Some((key, value)),
+        }
+    }
+
+    /// Moves to the next cell.
+    fn advance(&mut self) -> Result<Option<Place<'a>>, StoreError> {
+        if self.failed || self.is_incomplete {
+            return Ok(None);
+        }
+        let place = self.step();
+        // An iterator that stands at a cell has no error.
+        if let Some(Place::Database) = place {
+            return Ok(place);
+        }
+        let Err(error) = self.cells.status() else { return Ok(place) };
+        let last = &self.last.0;
+        let unread =
+            self.start.take().map(|start| if last.is_empty() { start } else { [last, &[0][..]].concat() });
+        if error.kind() != ErrorKind::Incomplete {
+            self.failed = true;
+            return Err(self.data.read_error_at(error, unread.as_ref().unwrap_or(last)));
+        }
+        if let Some(unread) = unread {
+            self.data.garbage.note_slow_scan(unread.clone());
+            if let Some((view, to)) = self.rest.take() {
+                *self =
+                    view.scan_with(scan_options(view.space.id, &unread[CELL_PREFIX_BYTES..], to.as_deref()));
+                return self.advance();
+            }
+        }
+        self.is_incomplete = true;
+        Ok(None)
+    }
+
+    fn take_cell(&mut self) -> Option<Place<'a>> {
+        self.cells.key()?.clone_into(&mut self.last.0);
+        self.last.1 = true;
+        Some(Place::Database)
+    }
+
+    fn step(&mut self) -> Option<Place<'a>> {
         if std::mem::take(&mut self.last.1) {
             self.cells.next();
         }
@@ -298,7 +356,7 @@ impl<'a> Scan<'a> {
                 self.cells.next();
             }
             if let Some((key, Some(value))) = overlay.writes.next() {
-                return Some((Bytes::copy_from_slice(key), value.clone()));
+                return Some(Place::Overlay(key, value));
             }
         }
     }
@@ -318,32 +376,12 @@ impl Iterator for Scan<'_> {
     type Item = Result<(Bytes, Bytes), StoreError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.failed || self.is_incomplete {
-            return None;
+        let copy = Bytes::copy_from_slice;
+        match self.advance().transpose()? {
+            Ok(Place::Overlay(key, value)) => Some(Ok((copy(key), value.clone()))),
+            Ok(place) => self.cell_at(place).map(|(key, value)| Ok((copy(key), copy(value)))),
+            Err(error) => Some(Err(error)),
         }
-        let cell = self.step();
-        if let (Some(unread), Some((key, _))) = (&mut self.unread, &cell) {
-            unread.truncate(CELL_PREFIX_BYTES);
-            unread.extend_from_slice(key);
-            unread.push(0);
-        }
-        if let Err(error) = self.cells.status() {
-            if error.kind() == ErrorKind::Incomplete {
-                if let Some(unread) = self.unread.take() {
-                    self.data.garbage.note_slow_scan(unread.clone());
-                    if let Some((view, to)) = self.rest.take() {
-                        let from = &unread[CELL_PREFIX_BYTES..];
-                        *self = view.scan_with(scan_options(view.space.id, from, to.as_deref()));
-                        return self.next();
-                    }
-                }
-                self.is_incomplete = true;
-                return None;
-            }
-            self.failed = true;
-            return Some(Err(self.data.read_error_at(error, self.unread.as_ref().unwrap_or(&self.last.0))));
-        }
-        cell.map(Ok)
     }
 }
 

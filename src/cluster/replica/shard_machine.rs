@@ -23,9 +23,10 @@ use super::{
     costs,
     holds::Holds,
     journal::Changed,
+    locks::Locks,
     pins::{MAX_PINS, Pin, Pins},
     signals::Noted,
-    view::{ShardView, unreadable, walk},
+    view::{ShardView, unreadable},
 };
 use crate::cluster::{
     consensus::entry,
@@ -76,6 +77,8 @@ impl Machine for ShardMachine {
             meta: &meta,
             counters: &mut self.counters,
             noted: &mut self.noted,
+            locks: &self.holds.locks,
+            has_unlisted_intents: false,
             has_changed_ranges: false,
             stored_names: 0,
             changed: self.holds.journal.begin(),
@@ -127,7 +130,10 @@ impl Machine for ShardMachine {
                         self.pinning.push(id);
                         cells.txn.pin();
                     }
-                    Effect::Transactions(events) => self.holds.locks.note(events),
+                    Effect::Transactions(events) => {
+                        self.holds.locks.note(events);
+                        cells.has_unlisted_intents = false;
+                    }
                 }
             }
             if want_replies {
@@ -222,12 +228,28 @@ struct Cells<'t, 'db> {
     /// The current value at `meta`, if it is known.
     counters: &'t mut Option<Bytes>,
     noted: &'t mut Noted,
+    locks: &'t Locks,
+    /// Whether this proposal has stored an intent, which `locks` lists only after its end.
+    has_unlisted_intents: bool,
     has_changed_ranges: bool,
     stored_names: u64,
     changed: Option<Changed>,
 }
 
 impl Cells<'_, '_> {
+    /// Returns whether a key is that of an intent which surely does not exist. While any row is locked, every
+    /// write looks for the intents of its own rows, and seldom finds one.
+    ///
+    /// The locks list every intent in the shard's arc, and a proposal reads no other. They may list more. For
+    /// example, one batch resolves `ann` and then writes it. The lock stays listed until the batch can be
+    /// read, so the write asks the store, and finds the intent removed.
+    fn is_absent_intent(&self, key: &[u8]) -> bool {
+        let is_absent = !self.has_unlisted_intents
+            && shard::keys::row_of_intent(key).is_some_and(|row| !self.locks.may_have_intent(row));
+        debug_assert!(!is_absent || !matches!(self.txn.get(key), Ok(Some(_))), "an intent has no lock");
+        is_absent
+    }
+
     fn note(&mut self, key: &[u8]) {
         self.has_changed_ranges |= shard::keys::is_of_range_intents(key);
         if let Some(changed) = &mut self.changed {
@@ -240,12 +262,13 @@ impl shard::view::View for Cells<'_, '_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, shard::view::Fatal> {
         match &*self.counters {
             Some(counters) if key == self.meta => Ok(Some(counters.clone())),
+            _ if self.is_absent_intent(key) => Ok(None),
             _ => self.txn.get(key).map_err(unreadable),
         }
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), shard::view::Fatal> {
-        walk(self.txn.scan(from, Some(to)), visit)
+        self.txn.scan(from, Some(to)).visit(visit).map_err(unreadable)
     }
 }
 
@@ -254,6 +277,7 @@ impl shard::view::State for Cells<'_, '_> {
         if key == self.meta {
             *self.counters = Some(value.clone());
         }
+        self.has_unlisted_intents |= shard::keys::row_of_intent(&key).is_some();
         self.stored_names += u64::from(shard::keys::is_of_indexed_cell(&key));
         self.noted.key(&key, Some(&value));
         self.note(&key);

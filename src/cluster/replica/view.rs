@@ -46,16 +46,11 @@ impl ScanBudget {
         self.is_exhausted.set(self.is_exhausted.get() || is_incomplete);
     }
 
-    fn walk(
-        &self,
-        cells: impl Iterator<Item = Result<(Bytes, Bytes), StoreError>>,
-        visit: &mut Visit<'_>,
-    ) -> Result<(), Fatal> {
-        walk(cells, &mut |key, value| {
-            self.spend(1)?;
-            self.spend_on(value);
-            visit(key, value)
-        })
+    /// Visits a cell, unless the budget is spent.
+    fn visit(&self, key: &[u8], value: &[u8], visit: &mut Visit<'_>) -> ControlFlow<()> {
+        self.spend(1)?;
+        self.spend_on(value);
+        visit(key, value)
     }
 }
 
@@ -115,7 +110,7 @@ impl ShardView {
     ) -> Result<(), Fatal> {
         if self.may_scan(budget) {
             let mut cells = self.view.scan_bounded(from, Some(to), MAX_SKIPPED_TOMBSTONES);
-            budget.walk(cells.by_ref(), visit)?;
+            cells.visit(|key, value| budget.visit(key, value, visit)).map_err(unreadable)?;
             budget.note(cells.is_incomplete());
         }
         Ok(())
@@ -139,8 +134,8 @@ impl view::View for ShardView {
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fatal> {
         match &self.budget {
             Some(budget) => self.scan_within(budget, from, to, visit),
-            None if self.fills_cache => walk(self.view.scan(from, Some(to)), visit),
-            None => walk(self.view.scan_uncached(from, Some(to)), visit),
+            None if self.fills_cache => self.view.scan(from, Some(to)).visit(visit).map_err(unreadable),
+            None => self.view.scan_uncached(from, Some(to)).visit(visit).map_err(unreadable),
         }
     }
 
@@ -148,7 +143,7 @@ impl view::View for ShardView {
         let Some(budget) = &self.budget else { return walk(self.view.scan_back(from, Some(to)), visit) };
         if self.may_scan(budget) {
             let mut cells = self.view.scan_back_bounded(from, Some(to), MAX_SKIPPED_TOMBSTONES);
-            budget.walk(cells.by_ref(), visit)?;
+            walk(cells.by_ref(), &mut |key, value| budget.visit(key, value, visit))?;
             budget.note(cells.is_incomplete());
         }
         Ok(())
@@ -165,7 +160,7 @@ pub(super) fn unreadable(error: StoreError) -> Fatal {
     Fatal(error.to_string())
 }
 
-pub(super) fn walk<K: AsRef<[u8]>, V: AsRef<[u8]>>(
+fn walk<K: AsRef<[u8]>, V: AsRef<[u8]>>(
     cells: impl Iterator<Item = Result<(K, V), StoreError>>,
     visit: &mut Visit<'_>,
 ) -> Result<(), Fatal> {

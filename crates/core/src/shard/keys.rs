@@ -462,6 +462,12 @@ pub fn intent(position: Position, row: &str) -> Vec<u8> {
     [&[INTENT][..], &position.0.to_be_bytes(), row.as_bytes()].concat()
 }
 
+/// Returns the row whose intent has this key, if it is such a key. It is not for programs.
+#[doc(hidden)]
+pub fn row_of_intent(key: &[u8]) -> Option<&str> {
+    std::str::from_utf8(key.strip_prefix(&[INTENT])?.get(size_of::<Position>()..)?).ok()
+}
+
 /// Returns the range of the intents in a key range: `[from, to)`.
 pub fn intents(key_range: KeyRange) -> (Vec<u8>, Vec<u8>) {
     placed_in(INTENT, key_range)

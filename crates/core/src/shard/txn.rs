@@ -366,7 +366,7 @@ impl<S: State + ?Sized> Participant<'_, S> {
         if !results.iter().all(is_applied) || !self.found.is_accepted() {
             skip_applied(&mut results);
         }
-        let outcome = (results, self.found.clone());
+        let outcome = (results, &mut self.found);
         dedup::save_transaction(self.state, self.shard, self.meta, (key, self.birth), home, outcome)
     }
 

@@ -102,6 +102,11 @@ impl Locks {
         self.has_rows.load(SeqCst)
     }
 
+    /// Returns false if no proposal whose events are noted has left the row with an intent.
+    pub(super) fn may_have_intent(&self, row: &str) -> bool {
+        self.table.lock().rows.get(row).is_some_and(|row| !row.held.is_empty())
+    }
+
     fn with_table<T>(&self, work: impl FnOnce(&mut Table) -> T) -> T {
         let mut table = self.table.lock();
         let result = work(&mut table);

@@ -13,7 +13,10 @@
 mod queue;
 mod record;
 
-use std::collections::{BTreeSet, HashMap};
+use std::{
+    collections::{BTreeSet, HashMap},
+    mem,
+};
 
 use quoring_api::command::{Command, IdempotencyKey, Reply, Timestamp, WriteResult};
 use xxhash_rust::xxh3::xxh3_64;
@@ -145,8 +148,8 @@ pub(super) fn save<'r>(
     written: impl Iterator<Item = (&'r str, &'r WriteResult)>,
 ) -> Result<(), Fatal> {
     let rows = written.map(|(row, written)| (hash(row), written.clone())).collect();
-    let record = IdempotencyRecord { rows, birth, ..Default::default() };
-    store(Queue { state, shard, meta }, idempotency_key, previous, record)
+    let mut record = IdempotencyRecord { rows, birth, ..Default::default() };
+    store(Queue { state, shard, meta }, idempotency_key, previous, &mut record)
 }
 
 /// Records the outcome of a transaction. A restore places the record by the hashes of its rows, so all
@@ -158,12 +161,15 @@ pub(super) fn save_transaction(
     meta: &mut Meta,
     (idempotency_key, birth): (&IdempotencyKey, Option<Timestamp>),
     home: Option<&str>,
-    (results, found): (Vec<WriteResult>, Found),
+    (results, found): (Vec<WriteResult>, &mut Found),
 ) -> Result<(), Fatal> {
     let place = home.map_or(u64::MAX, hash);
     let rows = results.into_iter().map(|result| (place, result)).collect();
-    let record = IdempotencyRecord { rows, found, birth, ..Default::default() };
-    store(Queue { state, shard, meta }, idempotency_key, None, record)
+    // The record only borrows the lists, because a copy would allocate three times for each row.
+    let mut record = IdempotencyRecord { rows, found: mem::take(found), birth, ..Default::default() };
+    let stored = store(Queue { state, shard, meta }, idempotency_key, None, &mut record);
+    *found = record.found;
+    stored
 }
 
 /// Returns the idempotency key in an order entry, and the milliseconds until its record expires.
@@ -184,7 +190,7 @@ pub(super) fn import(
     shard: AnyShard,
     meta: &mut Meta,
     key: u128,
-    record: IdempotencyRecord,
+    mut record: IdempotencyRecord,
 ) -> Result<(), Fatal> {
     let idempotency_key = slot::as_sent(key, record.fingerprint);
     let previous = find(state, shard, &idempotency_key, meta)?;
@@ -195,7 +201,7 @@ pub(super) fn import(
         _ => false,
     };
     if !is_needless {
-        return store(Queue { state, shard, meta }, &idempotency_key, previous, record);
+        return store(Queue { state, shard, meta }, &idempotency_key, previous, &mut record);
     }
     if previous.and_then(|kept| kept.birth()) < record.birth {
         meta.raise_floor(record.birth);
@@ -208,7 +214,7 @@ fn store(
     mut queue: Queue<'_, impl State + ?Sized>,
     idempotency_key: &IdempotencyKey,
     previous: Option<Previous>,
-    mut record: IdempotencyRecord,
+    record: &mut IdempotencyRecord,
 ) -> Result<(), Fatal> {
     let newest = queue.meta.next_record;
     record.fingerprint = idempotency_key.fingerprint;
@@ -218,13 +224,13 @@ fn store(
             let fingerprint = slot::overwritten(idempotency_key);
             queue.overwrite(
                 idempotency_key.key,
-                IdempotencyRecord { sequence, fingerprint, ..record },
+                IdempotencyRecord { sequence, fingerprint, ..mem::take(record) },
                 bytes,
             )?;
         }
         // The rows of the stripped part would otherwise look as if they had never been written.
         Some(Previous::Record(previous)) if previous.is_stripped || record.is_stripped => {
-            queue.append(idempotency_key.key, record.stripped());
+            queue.append(idempotency_key.key, &mut mem::take(record).stripped());
         }
         Some(Previous::Record(previous)) => {
             let new: BTreeSet<u64> = record.rows.iter().map(|(row, _)| *row).collect();

@@ -32,13 +32,14 @@ pub(super) struct Queue<'a, S: ?Sized> {
 
 impl<S: State + ?Sized> Queue<'_, S> {
     /// Stores a record as the newest one.
-    pub(super) fn append(&mut self, key: u128, record: IdempotencyRecord) {
+    pub(super) fn append(&mut self, key: u128, record: &mut IdempotencyRecord) {
         let (sequence, elapsed_ms) = (self.meta.next_record, self.meta.elapsed_ms);
         self.meta.next_record += 1;
         self.meta.next_record_expiry_ms =
             self.meta.next_record_expiry_ms.min(elapsed_ms.saturating_add(RECORD_TTL_MS));
-        let fingerprint = slot::as_sent(key, record.fingerprint).fingerprint;
-        let bytes = self.put(key, IdempotencyRecord { sequence, fingerprint, ..record }.encode());
+        (record.sequence, record.fingerprint) =
+            (sequence, slot::as_sent(key, record.fingerprint).fingerprint);
+        let bytes = self.put(key, record.encode());
         self.put_place(sequence, &RecordOrder { idempotency_key: key, elapsed_ms, bytes });
     }
 
@@ -109,9 +110,9 @@ impl<S: State + ?Sized> Queue<'_, S> {
         let place = place(self.state, self.shard, sequence)?;
         let (key, mut size_bytes) = (place.idempotency_key, place.bytes);
         match self.record_at(sequence, &place)? {
-            Some((record, bytes)) if record.is_overwritten(key) => {
+            Some((mut record, bytes)) if record.is_overwritten(key) => {
                 size_bytes = bytes;
-                self.append(key, record);
+                self.append(key, &mut record);
             }
             Some((record, _)) => {
                 self.meta.raise_floor(record.birth);
@@ -137,9 +138,9 @@ impl<S: State + ?Sized> Queue<'_, S> {
         Ok((record.sequence == sequence).then_some((record, bytes.len() as u64)))
     }
 
-    fn move_to_end(&mut self, place: RecordOrder, record: IdempotencyRecord) {
+    fn move_to_end(&mut self, place: RecordOrder, mut record: IdempotencyRecord) {
         self.put_place(record.sequence, &RecordOrder { bytes: 0, ..place });
-        self.append(place.idempotency_key, record);
+        self.append(place.idempotency_key, &mut record);
     }
 
     /// Stores and counts an encoded record, and returns its size.
