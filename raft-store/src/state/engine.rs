@@ -222,6 +222,7 @@ impl Data {
     ) -> Result<(), StoreError> {
         batch.put(DataKey::Record(group.id).encode(), encode_record(space.id, &applied));
         pending_forks.iter().for_each(|pending_fork| pending_fork.record(space, &mut batch));
+        group.withdraw_memo();
         self.write(batch)?;
         pending_forks.iter().for_each(|pending_fork| pending_fork.publish(space));
         self.counters.forks.fetch_add(pending_forks.len() as u64, Ordering::Relaxed);

@@ -1,8 +1,9 @@
 //! The state of one group in memory: the space that holds its cells, and what readers see of it.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::WriteBatch;
 use tokio::sync::watch;
@@ -58,6 +59,9 @@ impl Drop for Space {
     }
 }
 
+/// One key and its value, which all views of one state of a group share.
+pub(super) type Memo = Arc<OnceLock<(Vec<u8>, Option<Bytes>)>>;
+
 /// The state of one group.
 pub(crate) struct DataGroup {
     pub(crate) id: u64,
@@ -72,6 +76,8 @@ struct VisibleState {
     /// `None` if the replica was dropped.
     space: Option<Arc<Space>>,
     applied: Applied,
+    /// Each batch gets a new one. It is `None` while a batch is being written.
+    memo: Option<Memo>,
     /// Index up to which the state survives a crash, plus 1.
     durable_end: u64,
     /// Whether there is a record on disk or in a memtable.
@@ -83,7 +89,14 @@ struct VisibleState {
 impl DataGroup {
     pub(super) fn new(id: u64, space: Arc<Space>, applied: Applied, has_record: bool) -> DataGroup {
         let durable_end = applied.last.as_ref().map_or(0, |last| last.index + 1);
-        let visible = VisibleState { space: Some(space), applied, durable_end, has_record, owned_keys: None };
+        let visible = VisibleState {
+            space: Some(space),
+            applied,
+            memo: Some(Memo::default()),
+            durable_end,
+            has_record,
+            owned_keys: None,
+        };
         DataGroup {
             id,
             commit: Mutex::new(()),
@@ -136,10 +149,29 @@ impl DataGroup {
         self.visible.write().owned_keys = Some(owned_keys);
     }
 
+    /// Runs `take_view`, and also returns the memo of the view's state, unless a batch has come in between.
+    ///
+    /// A memo is withdrawn before a batch is written, and never returns. For example, a view is taken when
+    /// batch 8 is in the database but not yet published. The second look then finds no memo, or that of state
+    /// 8, so the view neither uses nor fills the memo of state 7 from the first look.
+    pub(super) fn with_memo<V>(&self, take_view: impl FnOnce() -> V) -> (V, Option<Memo>) {
+        let first = self.visible.read().memo.clone();
+        let view = take_view();
+        let is_current =
+            |first: &Memo| self.visible.read().memo.as_ref().is_some_and(|now| Arc::ptr_eq(first, now));
+        (view, first.filter(is_current))
+    }
+
+    /// Announces a batch. The caller holds `commit`.
+    pub(super) fn withdraw_memo(&self) {
+        self.visible.write().memo = None;
+    }
+
     /// Makes a written batch visible. The caller holds `commit`.
     pub(super) fn publish(&self, applied: Applied, space: Arc<Space>) {
         let mut visible = self.visible.write();
         visible.applied = applied;
+        visible.memo = Some(Memo::default());
         visible.has_record = true;
         visible.space = Some(space);
     }
@@ -184,5 +216,24 @@ impl PendingFork {
 impl Drop for PendingFork {
     fn drop(&mut self) {
         self.group.release();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_view_that_overlaps_a_batch_has_no_memo() {
+        let space = Arc::new(Space::new(0, Retired::default()));
+        let group = DataGroup::new(1, space.clone(), Applied::default(), false);
+        let publish = || group.publish(Applied::default(), space.clone());
+        let memo = || group.with_memo(|| ()).1.unwrap();
+        let before = memo();
+        assert!(Arc::ptr_eq(&before, &memo()));
+        assert_eq!(group.with_memo(|| group.withdraw_memo()).1, None);
+        assert_eq!(group.with_memo(publish).1, None);
+        assert_eq!(group.with_memo(|| (group.withdraw_memo(), publish())).1, None);
+        assert!(!Arc::ptr_eq(&before, &memo()));
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     state::{
         engine::Data,
         garbage::{Files, LONG_RUN_ENTRIES},
-        group::{DataGroup, Space},
+        group::{DataGroup, Memo, Space},
     },
     types::LogId,
 };
@@ -51,8 +51,9 @@ impl Reader {
     /// Returns the state at one moment, for reads that must be consistent with each other.
     pub fn view(&self) -> Result<View, StoreError> {
         // The space first: see "Spaces and readers" in `engine.rs`.
-        let space = self.group.space()?;
-        Ok(View::new(self.data.clone(), space))
+        let (view, memo) =
+            self.group.with_memo(|| self.group.space().map(|space| View::new(self.data.clone(), space)));
+        Ok(View { memo, ..view? })
     }
 
     /// Returns the last applied log id.
@@ -82,11 +83,12 @@ impl Reader {
 pub struct View {
     snapshot: Arc<OwnedSnapshot>,
     space: Arc<Space>,
+    memo: Option<Memo>,
 }
 
 impl View {
     pub(crate) fn new(data: Arc<Data>, space: Arc<Space>) -> View {
-        View { snapshot: Arc::new(OwnedSnapshot::new(data, |data| data.db.snapshot())), space }
+        View { snapshot: Arc::new(OwnedSnapshot::new(data, |data| data.db.snapshot())), space, memo: None }
     }
 
     pub(super) fn data(&self) -> &Data {
@@ -108,6 +110,22 @@ impl View {
         let value = self.snapshot.borrow_dependent().get_pinned(&key);
         let value = value.map_err(|error| self.snapshot.borrow_owner().read_error_at(error, &key))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
+    }
+
+    /// Returns the value that a view of the same state has [remembered](Self::remember) for a key. It is not
+    /// for programs.
+    #[doc(hidden)]
+    pub fn recall(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        self.memo.as_ref()?.get().filter(|(known, _)| known == key).map(|(_, value)| value.clone())
+    }
+
+    /// Keeps the result of a lookup until the group's next batch. Only the first key is kept, and no other
+    /// group may write it. It is not for programs.
+    #[doc(hidden)]
+    pub fn remember(&self, key: &[u8], value: &Option<Bytes>) {
+        if let Some(memo) = &self.memo {
+            memo.get_or_init(|| (key.to_vec(), value.clone()));
+        }
     }
 
     /// Returns the result of [`View::get`] if the memtables and the cache have it; `None` if it takes a read

@@ -3,7 +3,10 @@
 use std::{cell::Cell, ops::ControlFlow};
 
 use bytes::Bytes;
-use quoring_core::shard::view::{self, Fatal, Visit};
+use quoring_core::shard::{
+    keys,
+    view::{self, Fatal, Visit},
+};
 use raft_store::{StoreError, View};
 
 /// Budget of a bounded scan: one for each cell, and one for each [`SCAN_BUDGET_BYTES`] of its value. That
@@ -120,12 +123,19 @@ impl ShardView {
 impl view::View for ShardView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
         let Some(budget) = &self.budget else { return self.view.get(key).map_err(unreadable) };
+        // Every query begins with the counters of its shard, which would be half of the lookups of a get.
+        if let Some(counters) = self.view.recall(key) {
+            return Ok(counters);
+        }
         if budget.spend(SEEK_COST).is_break() {
             return Ok(None);
         }
         let value = if self.uses_files { self.view.get(key).map(Some) } else { self.view.get_cached(key) };
         let value = value.map_err(unreadable)?;
         budget.note(value.is_none());
+        if let Some(counters) = value.as_ref().filter(|_| keys::is_meta(key)) {
+            self.view.remember(key, counters);
+        }
         let value = value.flatten();
         budget.spend_on(value.as_deref().unwrap_or_default());
         Ok(value)

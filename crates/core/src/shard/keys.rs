@@ -90,6 +90,12 @@ pub fn meta(group: GroupId) -> Vec<u8> {
     group_prefix(META, group, 0)
 }
 
+/// Returns whether a key is that of a shard's counters. It is not for programs.
+#[doc(hidden)]
+pub fn is_meta(key: &[u8]) -> bool {
+    key.first() == Some(&META)
+}
+
 /// Returns the key of a cell.
 pub fn cell(table: &str, position: Position, row: &str, column: &str) -> Vec<u8> {
     let mut key = row_prefix(table, position, row.as_bytes(), END, column.len());
