@@ -27,9 +27,10 @@ export class Source {
   #requests = 0;
   #usesFetched = false;
 
-  /** @param {import("./view.js").View} view */
-  constructor(view) {
-    this.view = view;
+  /** @param {import("./rivalry.js").Rivalry} rivalry */
+  constructor(rivalry) {
+    this.rivalry = rivalry;
+    this.view = rivalry.view;
   }
 
   /** The number of instants at which this run has read. */
@@ -48,7 +49,7 @@ export class Source {
     [this.#asked, this.#fetched, this.#requests, this.#usesFetched] = [new Map(), new Map(), 0, false];
     if (!this.#wanted.size || this.#wanted.size > MAX_TRANSACTION_ITEMS) return;
     try {
-      const results = await outcomesOfTxn(this.view, [...this.#wanted.values()], {});
+      const results = await this.#send([...this.#wanted]);
       this.#fetched = new Map([...this.#wanted.keys()].map((id, at) => [id, results[at]]));
     } catch (error) {
       if (!(error instanceof QuoringError) || isPassing(error)) throw error;
@@ -59,10 +60,13 @@ export class Source {
 
   /** @type {(cells: import("./ranges.js").Cell[]) => Promise<(import("../types.js").Entry | null)[]>} */
   async cells(cells) {
-    const gets = cells.map(ops.get);
-    const known = this.#lookUp(gets.map((read, at) => [JSON.stringify(cells[at]), read]));
-    if (!known && cells.length === 1) return [await get(this.view, keyOf(cells[0]), undefined)];
-    return (known ?? (await outcomesOfTxn(this.view, gets, {}))).map((it, at) => it && new Entry(cells[at][1], it));
+    /** @type {[string, Read][]} */
+    const gets = cells.map((cell) => [JSON.stringify(cell), ops.get(cell)]);
+    const known = this.#lookUp(gets);
+    if (!known && cells.length === 1) {
+      return this.rivalry.read(`GET ${gets[0][0]}`, async () => [await get(this.view, keyOf(cells[0]), undefined)]);
+    }
+    return (known ?? (await this.#send(gets))).map((it, at) => it && new Entry(cells[at][1], it));
   }
 
   /** @param {import("./ranges.js").Cell} cell Notes a read for the next run. */
@@ -72,7 +76,15 @@ export class Source {
 
   /** @type {(list: ListOperation) => Promise<Members>} */
   async list(list) {
-    return (this.#lookUp([[list.toText(), list]]) ?? (await outcomesOfTxn(this.view, [list], {})))[0] ?? {};
+    /** @type {[string, Read][]} */
+    const reads = [[list.toText(), list]];
+    return (this.#lookUp(reads) ?? (await this.#send(reads)))[0] ?? {};
+  }
+
+  /** @type {(reads: [string, Read][]) => Promise<(Members | null)[]>} */
+  #send(reads) {
+    const [ids, operations] = [reads.map(([id]) => id), reads.map(([, read]) => read)];
+    return this.rivalry.read(ids.join(), () => outcomesOfTxn(this.view, operations, {}));
   }
 
   /** @type {(reads: [string, Read][]) => (Members | null)[] | null} Returns `null` if they need a request. */

@@ -84,7 +84,8 @@ export async function transact(base, work, options, fenced) {
   const { connection } = base;
   const { timeout = connection.timeoutMs, signal } = checks.options(options, ["timeout", "signal"]);
   const view = new TimedView(base, checks.milliseconds(timeout, "timeout", 1, 2 ** 30), signal);
-  const [source, rivalry] = [new Source(view), new Rivalry(view, options.timeout === undefined)];
+  const rivalry = new Rivalry(view, options.timeout === undefined);
+  const source = new Source(rivalry);
   /** @type {Conflict | undefined} */
   let conflict;
   let [isServed, hadWrites] = [false, false];

@@ -4,6 +4,7 @@
 // cannot wait for each other in a circle. But a function may wait for a call of its own, or hang. If a line stands
 // still, its youngest call therefore goes next, which a nested call usually is.
 
+import { moment } from "./flights.js";
 import { Notifier, now } from "./time.js";
 
 /** How often the youngest call looks whether its line stands still. */
@@ -16,6 +17,8 @@ class Line {
   waiting = [];
   /** @type {Turn | null} */
   holder = null;
+  /** The moment at which its last holder has left. */
+  freed = 0;
   stallsAt = -Infinity;
   servedAt = -Infinity;
   rushesUntil = -Infinity;
@@ -104,6 +107,11 @@ export class Turn {
     return this.#lines.has(key);
   }
 
+  /** The moment at which the last of its lines became free. */
+  get freed() {
+    return Math.max(0, ...this.#own.map(([, line]) => line.freed));
+  }
+
   stepBack() {
     this.#leave();
     this.number = calls++;
@@ -120,7 +128,7 @@ export class Turn {
 
   #leave() {
     for (const [key, line] of this.#own.splice(0)) {
-      if (line.holder === this) [line.holder, line.stallsAt] = [null, now() + this.#ms];
+      if (line.holder === this) [line.holder, line.stallsAt, line.freed] = [null, now() + this.#ms, moment()];
       line.remove(this);
       if (!line.holder && !line.waiting.length && this.#lines.get(key) === line) this.#lines.delete(key);
     }

@@ -40,8 +40,15 @@ struct State {
     process: u32,
     calls: u64,
     lines: BTreeMap<Subject, Line>,
-    /// When a commit has last failed, and its subjects.
-    last_loss: Option<(Instant, Vec<Subject>)>,
+    /// The commit that has failed last, and its subjects.
+    last_loss: Option<(Backoff, Vec<Subject>)>,
+}
+
+/// The pause after a commit has failed.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Backoff {
+    pub(super) ends_at: Instant,
+    pub(super) doublings: f64,
 }
 
 #[derive(Debug, Default)]
@@ -78,16 +85,15 @@ impl Lines {
         self.lock().lines.contains_key(subject)
     }
 
-    pub(super) fn note_loss(&self, subjects: Vec<Subject>) {
-        self.lock().last_loss = Some((Instant::now(), subjects));
+    pub(super) fn note_loss(&self, backoff: Backoff, subjects: Vec<Subject>) {
+        self.lock().last_loss = Some((backoff, subjects));
     }
 
-    /// Returns whether the last commit that has failed was recent, and had one of these subjects.
-    pub(super) fn has_lost(&self, subjects: &[Subject], within: Duration) -> bool {
-        self.lock()
-            .last_loss
-            .as_ref()
-            .is_some_and(|(at, lost)| at.elapsed() < within && subjects.iter().any(|it| lost.contains(it)))
+    /// Returns the backoff of the commit that has failed last, if that commit had one of these subjects.
+    pub(super) fn last_backoff(&self, subjects: &[Subject]) -> Option<Backoff> {
+        let state = self.lock();
+        let (backoff, lost) = state.last_loss.as_ref()?;
+        subjects.iter().any(|it| lost.contains(it)).then_some(*backoff)
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

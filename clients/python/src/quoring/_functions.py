@@ -6,7 +6,7 @@ after it, and raises an error about the sum. So whatever ends a run counts only 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import TypeVar
 
 from . import _checks
@@ -43,7 +43,11 @@ async def transact(data: Transactions, function: Function[T], timeout: Duration 
             raise late
         return await data._txn(items, None, max(left, MIN_REQUEST_SECONDS))
 
-    source = Source(send)
+    # Another view may have a session, which has to see its own answers.
+    async def read(named: dict[Hashable, Operation]) -> list[Members]:
+        return await rivalry.read((id(data), *named), lambda: send([*named.values()]))
+
+    source = Source(read)
     try:
         while True:
             reads, writes, rivalry.began = Reads(source, len(fences())), Writes(), clock()

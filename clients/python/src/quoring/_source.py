@@ -17,10 +17,12 @@ from .ops import Condition, Operation
 MAX_RANGES = 100
 
 Send = Callable[[Sequence[Condition | Operation]], Awaitable[list[Members]]]
+Read = Callable[[dict[Hashable, Operation]], Awaitable[list[Members]]]
+"""Sends reads, which come with their names."""
 
 
 class Source:
-    def __init__(self, send: Send) -> None:
+    def __init__(self, send: Read) -> None:
         self._send = send
         self._asked: dict[Hashable, Operation] = {}
         self._wanted: dict[Hashable, Operation] = {}
@@ -38,7 +40,7 @@ class Source:
         if not self._wanted:
             return
         try:
-            self._fetched = dict(zip(self._wanted, await self._send([*self._wanted.values()]), strict=True))
+            self._fetched = dict(zip(self._wanted, await self._send(self._wanted), strict=True))
         except QuoringError as error:
             if is_passing(error):
                 raise
@@ -57,7 +59,7 @@ class Source:
             self._uses_fetched = True
             return [self._fetched[name] for name in asked]
         self._requests += 1
-        return await self._send(operations)
+        return await self._send(asked)
 
     def end_run(self, has_writes: bool) -> None:
         if self._requests < 2 and not self._wanted:

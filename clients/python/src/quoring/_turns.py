@@ -16,6 +16,7 @@ import threading
 from collections.abc import Hashable, Iterable
 from operator import attrgetter
 
+from ._flights import Flights
 from ._runtime import Runtime, Signal, clock
 
 LOOK_SECONDS = 0.05
@@ -30,27 +31,47 @@ _NUMBER = attrgetter("number")
 class _Line:
     waiting: list[Turn] = dataclasses.field(default_factory=list)
     holder: Turn | None = None
+    freed: int = 0
+    """The moment at which its last holder has left."""
     stalls_at: float = -math.inf
     served_at: float = -math.inf
     rushes_until: float = -math.inf
 
-    def admits(self, turn: Turn) -> bool:
-        following = self.waiting[-1 if clock() < self.rushes_until else 0]
-        return (following is turn and not self.holder) or (self.waiting[-1] is turn and self.stalls_at <= clock())
+    def following(self) -> Turn:
+        return self.waiting[-1 if clock() < self.rushes_until else 0]
 
-    def wake(self) -> None:
-        for turn in self.waiting[:1] + self.waiting[-1:]:
-            turn.is_woken = True
-            if turn.signal:
-                turn.signal.notify()
+    def admits(self, turn: Turn) -> bool:
+        is_next = self.following() is turn and not self.holder
+        return is_next or (self.waiting[-1] is turn and self.stalls_at <= clock())
+
+    def remove(self, turn: Turn) -> None:
+        """Wakes only the calls that have something to do now, because each thread that wakes slows the holder."""
+        at = bisect.bisect_left(self.waiting, turn.number, key=_NUMBER)
+        if self.waiting[at : at + 1] == [turn]:
+            del self.waiting[at]
+            if 0 < at == len(self.waiting):
+                self.waiting[-1].wake()
+        if self.waiting and not self.holder:
+            self.following().wake()
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Loss:
+    """A commit that has failed."""
+
+    resumes_at: float
+    """When its backoff ends."""
+    keys: list[Hashable]
+    doublings: float
+    """How often that backoff was doubled."""
 
 
 class Lines:
     def __init__(self, runtime: Runtime) -> None:
         self.runtime = runtime
         self.by_key: dict[Hashable, _Line] = {}
-        self.last_loss: tuple[float, list[Hashable]] = (-math.inf, [])
-        """When a commit has last failed, and its keys."""
+        self.flights = Flights(runtime)
+        self.last_loss = Loss(-math.inf, [], 0)
         self.numbers = itertools.count()
         self.guard = threading.RLock()
 
@@ -83,11 +104,8 @@ class Turn:
             if self._is_waiting and all(line.admits(self) for line in self._own.values()):
                 self._is_waiting = False
                 for line in self._own.values():
-                    was_last = line.waiting[-1] is self
-                    line.waiting.remove(self)
                     line.holder, line.stalls_at = self, clock() + self._seconds
-                    if was_last:
-                        line.wake()
+                    line.remove(self)
             return not self._is_waiting
 
     async def wait(self, deadline: float, is_patient: bool) -> float:
@@ -101,6 +119,15 @@ class Turn:
             is_last = any(line.waiting[-1] is self for line in self._own.values())
             await self.signal.until(lambda: self.is_woken, min(left, LOOK_SECONDS) if is_last else left)
         return deadline
+
+    def freed(self) -> int:
+        """Returns the moment at which the last of its lines became free."""
+        return max((line.freed for line in self._own.values()), default=0)
+
+    def wake(self) -> None:
+        self.is_woken = True
+        if self.signal:
+            self.signal.notify()
 
     def step_back(self) -> None:
         self._leave()
@@ -120,8 +147,7 @@ class Turn:
             for key, line in own.items():
                 if line.holder is self:
                     line.holder, line.stalls_at = None, clock() + self._seconds
-                elif self in line.waiting:
-                    line.waiting.remove(self)
-                line.wake()
+                    line.freed = self._lines.flights.moment()
+                line.remove(self)
                 if not line.holder and not line.waiting and self._lines.by_key.get(key) is line:
                     del self._lines.by_key[key]
