@@ -45,11 +45,13 @@ const fn both(name: &'static str, words: &'static [&'static str]) -> Load {
 pub(crate) const PUT_RATES: [&str; 4] = ["put, 1", "put, 16", "put, 64", "put, 256"];
 
 /// All loads, in the order in which they run.
-pub(crate) const LOADS: [Load; 16] = [
+pub(crate) const LOADS: [Load; 17] = [
     both("put, 1", &["put", "--connections", "1"]),
     both("put, 16", &["put", "--connections", "16"]),
     both("put, 64", &["put", "--connections", "64"]),
     both("put, 256", &["put", "--connections", "256"]),
+    // On 32 shards, each shard then has as many writers as 64 connections give each of three.
+    both("put, 683", &["put", "--connections", "683"]),
     both("get, 1", &["get", "--connections", "1"]),
     both("get, 64", &["get", "--connections", "64"]),
     both("get, 256", &["get", "--connections", "256"]),
