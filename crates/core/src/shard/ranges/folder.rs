@@ -16,10 +16,7 @@ use quoring_api::{
     partitioner::{AnyPartitioner, folders},
 };
 
-use super::{
-    found::MAX_UNPREVIEWED_BYTES,
-    range::{Purpose, Range},
-};
+use super::range::{Purpose, Range};
 use crate::shard::{
     keys,
     meta::{Index, Meta},
@@ -27,7 +24,7 @@ use crate::shard::{
 };
 
 /// The bytes of keys and values after which a scan gives way to the index. This bounds the wasted work.
-const MAX_FOLDER_SCAN_BYTES: usize = MAX_UNPREVIEWED_BYTES;
+const MAX_FOLDER_SCAN_BYTES: usize = 64 << 10;
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct StoredCell {
@@ -71,4 +68,93 @@ pub(super) fn scan(
     })?;
     cells.sort_unstable();
     Ok((bytes <= MAX_FOLDER_SCAN_BYTES).then_some(cells))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::Cell, collections::BTreeMap};
+
+    use proptest::{collection::vec, option, prelude::*, sample::select};
+    use quoring_api::{
+        command::Timestamp,
+        ids::{GroupId, Position},
+        names::NameRange,
+    };
+
+    use super::*;
+    use crate::shard::{
+        AnyShard,
+        cell::{self, Header},
+        cells::Cells,
+        ranges::{Extension, Found, read::read},
+        view::{Overlay, Visit},
+    };
+
+    const SHARD: AnyShard = AnyShard { group: GroupId(1), partitioner: AnyPartitioner::Folders };
+
+    struct CountingLookups<V>(V, Cell<usize>);
+
+    impl<V: View> View for CountingLookups<V> {
+        fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
+            self.1.update(|count| count + 1);
+            self.0.get(key)
+        }
+
+        fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fatal> {
+            self.0.scan(from, to, visit)
+        }
+    }
+
+    /// A row, a column, the size of the value, and its expiry. The shard's time is 1.
+    type Written = (String, String, usize, Option<u64>);
+
+    /// Returns what the shard finds, and the number of its lookups.
+    fn find(written: &[Written], extension: &Extension) -> (Option<Found>, usize) {
+        let (empty, mut meta) = (BTreeMap::new(), Meta::default());
+        (meta.txn_and_index.index, meta.last_time) = (Index::Complete, Timestamp(1));
+        let mut state = Overlay::new(&empty);
+        for ((row, column, bytes, expiry), version) in written.iter().zip(1..) {
+            let (position, expires_at) = (SHARD.partitioner.position(row), expiry.map(Timestamp));
+            let header = Header { version, written_at: Timestamp(0), expires_at, content_type: None };
+            let (key, new) =
+                (keys::cell("t", position, row, column), cell::encode(&header, &vec![7; *bytes]));
+            Cells { state: &mut state, meta: &mut meta, group: SHARD.group }
+                .replace(position, key, Some(new))
+                .unwrap();
+        }
+        let view = CountingLookups(state, Cell::new(0));
+        (read(&view, SHARD, &meta, extension).unwrap(), view.1.get())
+    }
+
+    fn listing(prefix: &str, column: Option<String>) -> Extension {
+        let range = Range::new("t".into(), column, NameRange::of_prefix(prefix), Purpose::Values);
+        Extension { ranges: vec![range], arc: Some(KeyRange::FULL), ..Extension::default() }
+    }
+
+    #[test]
+    fn only_a_small_and_whole_folder_needs_no_lookup() {
+        let lookups = |(prefix, bytes)| {
+            let written = ["a/b/x1", "a/b/x2"].map(|row| (row.into(), "c".into(), bytes, None));
+            find(&written, &listing(prefix, None)).1
+        };
+        assert_eq!([("a/", 9), ("a/b/", 9), ("a/b/x", 9), ("a/b/", 40_000)].map(lookups), [0, 0, 2, 2]);
+    }
+
+    proptest! {
+        /// The folders `a/` and `/a/` have one arc. A limit that cuts nothing makes the shard use its index.
+        #[test]
+        fn the_scan_finds_what_the_index_does(
+            written in vec(("/?a/(b/)?[\\x00b/é]{0,2}", "[\\x00c]{1,2}", select(&[0, 9, 9, 16_300][..]), option::of(0..4_u64)), 0..30),
+            prefix in "/?a/(b/)?",
+            column in option::of("c"),
+            (is_previewed, is_split): (bool, bool),
+        ) {
+            let end = if is_split { SHARD.partitioner.position("a/b/b") } else { Position(0) };
+            let arc = Some(KeyRange { start: Position(0), end });
+            let mut extension = Extension { is_previewed, arc, ..listing(&prefix, column) };
+            let (scanned, _) = find(&written, &extension);
+            extension.ranges[0].limit = Some(u32::MAX);
+            prop_assert_eq!(scanned, find(&written, &extension).0);
+        }
+    }
 }
