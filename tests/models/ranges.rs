@@ -14,7 +14,7 @@
 //! **Left out, and why that is sound.** The decision is one step, because `transactions.rs` shows that there
 //! is one outcome. A transaction's own writes follow its reads, and are like the mover's. A digest stands for
 //! the versions that it covers, and a cut list is a shorter range. A range intent changes no cell, so a
-//! backup does not need it.
+//! backup does not need it. A first round without a read barrier sees an old state, as an earlier read would.
 //!
 //! **Properties.** A transaction has read what the range holds at its commit entry, and a snapshot what it
 //! holds between the two rounds. A cell that anybody has seen expired is gone. No lock outlasts its release.

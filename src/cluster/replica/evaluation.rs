@@ -7,7 +7,7 @@ use quoring_api::{
     names::Detail,
 };
 use quoring_core::{
-    additions::{self, AnyQuery, AnyReading, Extended::Released},
+    additions::{self, AnyQuery, AnyReading, Extended::Released, facts},
     shard::{etcd, view::View},
 };
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
@@ -40,6 +40,9 @@ pub(super) async fn run_query(
     deadline: Instant,
 ) -> Result<Option<AnyReading>, Error> {
     trace::enter(Phase::Read);
+    if let Some(reading) = facts::reading_without_state(query) {
+        return Ok(Some(reading));
+    }
     if let Some(view) = list_views::view_of(host, group, query)? {
         let (group, query) = (group.clone(), query.clone());
         let read = move || run_on_view(&view, &group, key_range, &query, now);

@@ -17,7 +17,7 @@ use quoring_api::{
 };
 use quoring_core::{
     additions::{
-        AddedProposal, AddedQuery, AnyCommand, AnyProposal,
+        AddedProposal, AddedQuery, AnyCommand,
         Extended::{Added, Released},
     },
     auth::Change,
@@ -30,23 +30,22 @@ use quoring_core::{
     ring::restore,
 };
 
-use crate::cluster::rpc::shard::decode_born;
+use crate::cluster::rpc::shard::{Borrowed, decode_born};
 
 /// Checks an encoded proposal to a shard, and returns it.
-pub(super) fn admit_proposal(
-    proposal: &[u8],
-    active: ClusterVersion,
-) -> Result<AnyProposal<&str, &[u8]>, Error> {
+pub(super) fn admit_proposal(proposal: &[u8], active: ClusterVersion) -> Result<Borrowed<'_>, Error> {
     let (proposal, birth) = decode_born(proposal).map_err(undecodable)?;
     // A gateway sends these only if it knows of the version, so it may try again.
     if (birth.is_some() && active < ClusterVersion::BIRTHS)
-        || (matches!(proposal, Added(AddedProposal::ReadStep(..))) && active < ClusterVersion::JOURNALS)
+        || (matches!(proposal, Borrowed::Other(Added(AddedProposal::ReadStep(..))))
+            && active < ClusterVersion::JOURNALS)
     {
         return Err(Error::Unavailable("the leader has not learnt of the new cluster version yet".into()));
     }
     let since = match &proposal {
-        Released(proposal) => of_proposal(proposal),
-        Added(proposal) => proposal.since(),
+        Borrowed::ExtendedStep(..) => ClusterVersion::RANGES,
+        Borrowed::Other(Released(proposal)) => of_proposal(proposal),
+        Borrowed::Other(Added(proposal)) => proposal.since(),
     };
     admit(since, active).map(|()| proposal)
 }

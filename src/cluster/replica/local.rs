@@ -286,7 +286,11 @@ pub(crate) async fn answer(
     let as_of = match consistency {
         Consistency::Linearizable => {
             trace::enter(Phase::Confirm);
-            group.read_barrier_with(confirmation, deadline).await?;
+            // Only a leader can confirm the read. At any other replica, the barrier gives the error.
+            let is_tentative = matches!(query, Added(AddedQuery::Read(read)) if read.is_tentative());
+            if !is_tentative || !group.is_leader() || group.has_lost_quorum() {
+                group.read_barrier_with(confirmation, deadline).await?;
+            }
             // The time that an etcd lease has left is counted from the shard's last entry.
             if let Added(AddedQuery::Etcd(etcd::Read { question: Question::Lease { .. }, .. })) = query
                 && group.holds().prelude.is_pausing()

@@ -59,6 +59,7 @@ use raft_store::random;
 use tokio::time::Instant;
 
 use super::{codec::encode, signals::WrittenTimers};
+use crate::cluster::rpc::shard::Borrowed;
 
 /// A leader that has not committed for this long has an outage.
 const MIN_OUTAGE: Duration = Duration::from_millis(MIN_OUTAGE_MS);
@@ -382,14 +383,14 @@ impl Prelude {
 }
 
 /// Returns whether a proposal makes a lease or a session.
-pub(super) fn starts_timer(proposal: &AnyProposal<&str, &[u8]>) -> bool {
+pub(super) fn starts_timer(proposal: &Borrowed<'_>) -> bool {
     match proposal {
-        Released(
-            Proposal::Command(Command { writes, .. })
-            | Proposal::Step(Step::Prepare { writes, .. } | Step::Commit { writes, .. }),
-        ) => grants_lease(writes),
-        Released(_) => false,
-        Added(proposal) => facts::starts_timer(proposal),
+        Borrowed::ExtendedStep(step, _) | Borrowed::Other(Released(Proposal::Step(step))) => {
+            matches!(step, Step::Prepare { writes, .. } | Step::Commit { writes, .. } if grants_lease(writes))
+        }
+        Borrowed::Other(Released(Proposal::Command(Command { writes, .. }))) => grants_lease(writes),
+        Borrowed::Other(Released(_)) => false,
+        Borrowed::Other(Added(proposal)) => facts::starts_timer(proposal),
     }
 }
 

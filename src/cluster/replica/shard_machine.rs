@@ -30,7 +30,7 @@ use super::{
 };
 use crate::cluster::{
     consensus::entry,
-    rpc::shard::{decode_born, is_added},
+    rpc::shard::{Borrowed, decode_born, is_added, is_step},
 };
 
 pub(crate) struct ShardMachine {
@@ -87,6 +87,7 @@ impl Machine for ShardMachine {
         // with sessions, but without any TTL, would get nothing back.
         let is_refund = |command: &Bytes| {
             is_added(command)
+                && !is_step(command)
                 && matches!(decode(command), Ok(AnyProposal::<&str, &[u8]>::Added(AddedProposal::Resume(_))))
         };
         let resumes_at =
@@ -102,18 +103,23 @@ impl Machine for ShardMachine {
                 shard::time::resume(&mut cells, self.shard, stamp).map_err(fatal)?;
             }
             let (proposal, birth) = decode_born(command).map_err(undecodable)?;
-            if let Added(added) = &proposal {
+            if let Borrowed::Other(Added(added)) = &proposal {
                 self.holds.prelude.note_applied(added);
             }
             // These change what a read shows, although they need not write its cells.
-            if let Released(
+            if let Borrowed::Other(Released(
                 Proposal::Split(_) | Proposal::Merge(_) | Proposal::ResetTime | Proposal::Recover { .. },
-            ) = proposal
+            )) = proposal
             {
                 cells.changed = None;
             }
-            let (reply, effects) =
-                additions::apply_born(&mut run, &mut cells, proposal, birth, stamp).map_err(fatal)?;
+            let applied = match proposal {
+                Borrowed::ExtendedStep(step, extension) => {
+                    additions::apply_step(&mut run, &mut cells, (step, extension), birth, stamp)
+                }
+                Borrowed::Other(other) => additions::apply_born(&mut run, &mut cells, other, birth, stamp),
+            };
+            let (reply, effects) = applied.map_err(fatal)?;
             for effect in effects {
                 match effect {
                     Effect::Fork(fork) => {

@@ -14,7 +14,7 @@ use quoring_api::{
 };
 use quoring_core::{
     additions::{
-        AddedProposal, AnyProposal, AnyQuery,
+        AddedProposal, AnyQuery,
         Extended::{Added, Released},
         facts,
     },
@@ -31,7 +31,13 @@ use super::{
     shard::ShardReplica,
 };
 use crate::{
-    cluster::{error_text::Contention, rpc::shard::is_locked},
+    cluster::{
+        error_text::Contention,
+        rpc::shard::{
+            Borrowed::{ExtendedStep, Other},
+            decode_born, is_locked,
+        },
+    },
     runtime::{
         metrics::latency,
         trace::{self, Phase},
@@ -76,10 +82,10 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
     propose: impl Fn() -> F,
 ) -> Result<Bytes, Error> {
     let arrived = Instant::now();
-    let any = postcard::from_bytes::<AnyProposal<&str, &[u8]>>(proposal).ok();
+    let any = decode_born(proposal).ok().map(|(proposal, _)| proposal);
     let (plain, mut is_divisible) = (Extension::default(), false);
     let request = match &any {
-        Some(Released(Proposal::Command(command))) => {
+        Some(Other(Released(Proposal::Command(command)))) => {
             // The shard lets nearly every renewal pass a lock.
             if leases::is_renewal(&command.writes)
                 && let Some(reply) = Some(propose().await?).filter(|reply| !is_locked(reply))
@@ -90,11 +96,10 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
                 command.writes.len() > 1 && group.cluster_version() >= ClusterVersion::REVISED_RULES;
             Some(Request::passing(rows_of(&command.writes)))
         }
-        Some(Released(Proposal::Step(step))) => Request::of_step(group, step, &plain),
-        Some(Added(AddedProposal::Step(step) | AddedProposal::ReadStep(step, _))) => {
-            Request::of_step(group, &step.0, &step.1)
-        }
-        Some(Added(added)) => {
+        Some(Other(Released(Proposal::Step(step)))) => Request::of_step(group, step, &plain),
+        Some(ExtendedStep(step, extension)) => Request::of_step(group, step, extension),
+        Some(Other(Added(AddedProposal::ReadStep(step, _)))) => Request::of_step(group, &step.0, &step.1),
+        Some(Other(Added(added))) => {
             Some(Request::passing(added.rows().into_iter().map(|row| (LEASE_TABLE, row)).collect()))
         }
         _ => None,
@@ -106,7 +111,7 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
         ClaimKind::Locks => age_ms.map_or(arrived, |_| deadline.min(arrived + PREPARE_PATIENCE)),
     };
     let lapse_ms = match any {
-        Some(Added(AddedProposal::ReadStep(_, ReadStep::Lock { lapse_ms }))) => Some(lapse_ms),
+        Some(Other(Added(AddedProposal::ReadStep(_, ReadStep::Lock { lapse_ms })))) => Some(lapse_ms),
         _ => None,
     };
     let has_ranges = !wants.ranges.is_empty();

@@ -15,8 +15,12 @@ use quoring_api::{
     error::Error,
     format::{ClusterVersion, FormatError},
     ids::{Epoch, GroupId, KeyRange, NodeId, Position},
+    transaction::Step,
 };
-use quoring_core::additions::{AddedReply, AnyProposal, AnyQuery, AnyReply, AnyResult};
+use quoring_core::{
+    additions::{AddedReply, AnyProposal, AnyQuery, AnyReply, AnyResult},
+    shard::ranges::Extension,
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -436,12 +440,22 @@ pub(crate) fn encode_born_command(command: &Command, birth: Option<Timestamp>) -
     encode_born(&(COMMAND_VARIANT, command), birth)
 }
 
-/// A borrowed proposal, and its birth.
-pub(crate) type Born<'a> = (AnyProposal<&'a str, &'a [u8]>, Option<Timestamp>);
+/// A proposal that borrows its names and values.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Borrowed<'a> {
+    /// An `AddedProposal::Step`, whose released type owns its strings.
+    ExtendedStep(Step<&'a str, &'a [u8]>, Extension),
+    Other(AnyProposal<&'a str, &'a [u8]>),
+}
 
 /// Decodes the output of [`encode_born`].
-pub(crate) fn decode_born(bytes: &[u8]) -> Result<Born<'_>, FormatError> {
-    let (proposal, rest) = postcard::take_from_bytes(bytes).map_err(FormatError::Malformed)?;
+pub(crate) fn decode_born(bytes: &[u8]) -> Result<(Borrowed<'_>, Option<Timestamp>), FormatError> {
+    let decoded = match bytes {
+        [ADDED_VARIANT, ADDED_STEP_VARIANT, fields @ ..] => postcard::take_from_bytes(fields)
+            .map(|((step, extension), rest)| (Borrowed::ExtendedStep(step, extension), rest)),
+        _ => postcard::take_from_bytes(bytes).map(|(proposal, rest)| (Borrowed::Other(proposal), rest)),
+    };
+    let (proposal, rest) = decoded.map_err(FormatError::Malformed)?;
     match rest.try_into() {
         Ok(birth) => Ok((proposal, Some(Timestamp(u64::from_be_bytes(birth))))),
         Err(_) if rest.is_empty() => Ok((proposal, None)),
@@ -461,6 +475,7 @@ pub(crate) fn is_command(proposal: &[u8]) -> bool {
 
 const COMMAND_VARIANT: u8 = 0;
 const ADDED_VARIANT: u8 = 127;
+const ADDED_STEP_VARIANT: u8 = 6;
 
 /// Returns whether an encoded proposal is an added one.
 pub(crate) fn is_added(proposal: &[u8]) -> bool {
@@ -484,7 +499,6 @@ pub(crate) fn foreign_api_since(proposal: &[u8]) -> Option<ClusterVersion> {
 /// Returns whether an encoded proposal is the step of a transaction.
 pub(crate) fn is_step(proposal: &[u8]) -> bool {
     const STEP_VARIANT: u8 = 9;
-    const ADDED_STEP_VARIANT: u8 = 6;
     const READ_STEP_VARIANT: u8 = 10;
     matches!(proposal, [STEP_VARIANT, ..] | [ADDED_VARIANT, ADDED_STEP_VARIANT | READ_STEP_VARIANT, ..])
 }
@@ -528,9 +542,20 @@ mod tests {
         let reply = Reply::Done(Vec::new());
         assert_eq!(decode_write_reply(&parse("00 00 | ac02")), Ok((reply.clone(), Some(300))));
         assert_eq!(decode_write_reply(&parse("00 00")), Ok((reply, None)));
-        let forget = quoring_api::transaction::Step::Forget(Vec::new());
+        let forget = Step::Forget(Vec::new());
         let step = encode(&<quoring_api::command::Proposal>::Step(forget));
         assert!(is_step(&step) && !is_command(&step));
+    }
+
+    #[test]
+    fn an_extended_step_is_borrowed_from_the_same_bytes() {
+        let id = quoring_api::transaction::TxnId { home: Position(1), stamp: 2, nonce: 3 };
+        let (mut extension, birth) = (Extension::default(), Some(Timestamp(4)));
+        extension.arc = Some(KeyRange::FULL);
+        let owned = Step::Resolve { id, rows: vec!["r".into()], is_committed: true };
+        let bytes = encode_born(&quoring_core::additions::step_proposal(owned, extension.clone()), birth);
+        let step = Step::Resolve { id, rows: vec!["r"], is_committed: true };
+        assert_eq!(decode_born(&bytes), Ok((Borrowed::ExtendedStep(step, extension), birth)));
     }
 
     #[test]

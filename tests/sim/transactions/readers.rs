@@ -118,6 +118,25 @@ fn writes_outside_a_range_make_its_reader_take_no_lock() {
     });
 }
 
+/// A read barrier takes one round trip between the workers, and the gateway is next to all of them.
+#[test]
+fn a_read_of_several_shards_takes_one_read_barrier() {
+    const ROUND_TRIP_MS: u64 = 200;
+    play("readers", 1, &Spec { replication: 3, ..spec() }, |world, _| {
+        rows(world, "read").iter().try_for_each(|row| write(world, GATEWAY, row, 1))?;
+        // The first read begins the indexes.
+        wait_for(world, &mut begin_read(world))?;
+        for (one, other) in [(3, 4), (3, 5), (4, 5)] {
+            world.net.set_delay(one, other, ROUND_TRIP_MS / 2..=ROUND_TRIP_MS / 2);
+            world.net.set_delay(other, one, ROUND_TRIP_MS / 2..=ROUND_TRIP_MS / 2);
+        }
+        let began = world.now;
+        let values = wait_for(world, &mut begin_read(world))?;
+        let found = (values.map(|values| values.len()), (world.now - began) / ROUND_TRIP_MS);
+        require(found == (Some(3), 1), &format!("three rows take one round trip: {found:?}"))
+    });
+}
+
 #[test]
 fn a_read_that_locks_logs_no_value() {
     const VALUE_BYTES: usize = 200_000;

@@ -2,7 +2,7 @@
 
 use quoring_api::{partitioner::AnyPartitioner, transaction::Step};
 
-use super::{AddedProposal, AddedQuery};
+use super::{AddedProposal, AddedQuery, AddedResult, AnyQuery, AnyReading, settled};
 use crate::{
     coordinator::scaling::Span,
     shard::{
@@ -72,6 +72,12 @@ pub fn awaited_ranges(query: &AddedQuery) -> Vec<&Range> {
             Vec::new()
         }
     }
+}
+
+/// Returns the reading of a query that needs no view of the state. It covers no write, so its version is 0.
+pub fn reading_without_state(query: &AnyQuery) -> Option<AnyReading> {
+    let AnyQuery::Added(AddedQuery::Confirm(confirm)) = query else { return None };
+    settled(confirm.ticket.first_expiry.is_none().then_some((true, 0)), AddedResult::Confirmed)
 }
 
 fn span_of_row(row: &str, partitioner: AnyPartitioner) -> Span {

@@ -321,6 +321,23 @@ pub fn apply_born(
     }
 }
 
+/// Applies an [`AddedProposal::Step`], which may borrow its names and values. It is not for programs.
+#[doc(hidden)]
+pub fn apply_step(
+    run: &mut CommandRun,
+    state: &mut impl State,
+    (step, extension): (Step<impl AsRef<str>, impl AsRef<[u8]>>, Extension),
+    birth: Option<Timestamp>,
+    stamp: EntryTime,
+) -> Result<(AnyReply, Vec<Effect>), Fatal> {
+    let mut events = Vec::new();
+    let reply = match run.apply_step(state, step, &extension, birth, stamp, &mut events)? {
+        (Ok(Reply::Step(reply)), found) => Extended::Added(AddedReply::Step(reply, found)),
+        (refusal, _) => unless_forgotten(refusal),
+    };
+    Ok((reply, effects_of(events)))
+}
+
 fn unless_forgotten(reply: Result<Reply, Forgotten>) -> AnyReply {
     reply.map_or(Extended::Added(AddedReply::Forgotten), Extended::Released)
 }
@@ -389,16 +406,9 @@ fn apply_added(
         }
         AddedProposal::ReadStep(mut step, read) => {
             step.1.read = Some(read);
-            return apply_added(run, state, AddedProposal::Step(step), birth, stamp);
+            return apply_step(run, state, *step, birth, stamp);
         }
-        AddedProposal::Step(step) => {
-            let mut events = Vec::new();
-            let reply = match run.apply_step(state, step.0, &step.1, birth, stamp, &mut events)? {
-                (Ok(Reply::Step(reply)), found) => Extended::Added(AddedReply::Step(reply, found)),
-                (refusal, _) => unless_forgotten(refusal),
-            };
-            return Ok((reply, effects_of(events)));
-        }
+        AddedProposal::Step(step) => return apply_step(run, state, *step, birth, stamp),
     };
     Ok((Extended::Released(reply), Vec::new()))
 }

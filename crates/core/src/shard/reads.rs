@@ -15,7 +15,7 @@
 //! does not confirm that read. A put of `visits/7` is in the journal too, but in no range of the reader.
 
 use quoring_api::{
-    command::{Action, Timestamp, Version, Write},
+    command::{Action, Condition, RowOp, Timestamp, Version, Write},
     transaction::Evaluated,
 };
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,22 @@ pub struct Read {
     pub max_bytes: u64,
     /// Whether a confirmation will follow.
     pub needs_ticket: bool,
+}
+
+impl Read {
+    /// Returns whether its answer counts only with a confirmation, so that it needs no read barrier itself.
+    ///
+    /// The confirmation has a barrier, and shows that nothing has changed since the state that was read,
+    /// however old that was. For example, a deposed leader reads 100 in `ann`, which has 70 by now. The new
+    /// leader has another journal, and refuses the ticket. If the old leader is elected again, its journal has
+    /// `ann`. In contrast, a failed condition ends a transaction at once, so it must not come from an old state.
+    pub fn is_tentative(&self) -> bool {
+        let only_gets =
+            |op: &RowOp| matches!(op.action, Action::Get { .. }) && op.condition == Condition::Always;
+        self.needs_ticket
+            && self.writes.iter().flat_map(|write| &write.ops).all(only_gets)
+            && self.extension.ranges.iter().all(Range::is_list)
+    }
 }
 
 /// The answer to a [`Read`].
@@ -130,6 +146,29 @@ mod tests {
             (Answer::Locked, "01"),
             (Answer::Large, "02"),
         ]);
+    }
+
+    #[test]
+    fn a_read_that_may_decide_alone_is_not_tentative() {
+        let is_tentative = |(condition, purpose, needs_ticket)| {
+            let get = RowOp { table: "t".into(), condition, action: Action::Get { column: "c".into() } };
+            let ranges = vec![Range::new("t".into(), None, NameRange::of_prefix("a"), purpose)];
+            let writes = vec![Write { row: "r".into(), ops: vec![get] }];
+            Read {
+                writes,
+                extension: Extension { ranges, ..Extension::default() },
+                max_bytes: 0,
+                needs_ticket,
+            }
+            .is_tentative()
+        };
+        let reads = [
+            (Condition::Always, Purpose::Values, true),
+            (Condition::Always, Purpose::Values, false),
+            (Condition::Exists, Purpose::Values, true),
+            (Condition::Always, Purpose::Exists(false), true),
+        ];
+        assert_eq!(reads.map(is_tentative), [true, false, false, false]);
     }
 
     #[test]
