@@ -36,15 +36,19 @@ def compete(clients: list[drivers.Driver], callers: int, seconds: float) -> tupl
 
 
 def hot_key(cluster: Cluster) -> None:
-    print(f"| client | one caller, per second | {CALLERS} callers over one | {PROCESSES} processes | failures |")
+    print(f"| client | one caller, per second | {CALLERS} callers | one call each | {PROCESSES} processes | failures |")
     for name in drivers.commands():
         with contextlib.ExitStack() as stack:
             clients = [start(stack, cluster, name) for _ in range(PROCESSES)]
-            before, crowd = compete(clients[:1], 1, 3), compete(clients[:1], CALLERS, 3)
+            # JavaScript is slow until it is compiled, which would flatter the ratios.
+            compete(clients[:1], 1, 2)
+            before, burst = compete(clients[:1], 1, 2), compete(clients[:1], CALLERS, 0)
+            crowd, between = compete(clients[:1], CALLERS, 6), compete(clients[:1], 1, 2)
             # A caller that starves fails only after its timeout.
-            apart, after = compete(clients, 1, 18), compete(clients[:1], 1, 3)
-        one = (before[0] + after[0]) / 2
-        print(f"| {name} | {one:.0f} | {crowd[0] / one:.2f} | {apart[0] / one:.2f} | {crowd[1] + apart[1]} |")
+            apart, after = compete(clients, 1, 18), compete(clients[:1], 1, 2)
+        one, loads = statistics.mean(rate for rate, _ in (before, between, after)), (crowd, burst, apart)
+        ratios = " | ".join(f"{rate / one:.2f}" for rate, _ in loads)
+        print(f"| {name} | {one:.0f} | {ratios} | {sum(failures for _, failures in loads)} |")
 
 
 def queue(cluster: Cluster, jobs: int) -> None:
