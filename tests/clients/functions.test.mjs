@@ -3,6 +3,7 @@
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
+import { moment, shared } from "../../clients/js/src/flights.js";
 import { connect, ops } from "../../clients/js/src/node/index.js";
 import { startNode } from "../../clients/js/src/node/testing.js";
 import { lastPosition, position } from "../../clients/js/src/positions.js";
@@ -45,6 +46,31 @@ test("concurrent gets share one snapshot, and show only earlier writes", async (
     tx.delete("both/a");
     assert.deepEqual([(await entry).text, (await list).length, await tx.list("both/")], ["1", 1, []]);
   });
+});
+
+test("the next in line shares the read of a new call", async () => {
+  const [client, sent] = recorded();
+  let runs = 0;
+  async function increment(tx) {
+    runs++;
+    tx.put("workers", `${Number((await tx.get("workers"))?.text ?? 0) + 1}`);
+  }
+  async function work() {
+    for (let call = 0; call < 20; call++) await client.transact(increment);
+  }
+  await Promise.all(Array.from({ length: 5 }, work));
+  assert.equal((await db.get("workers")).text, "100");
+  assert.ok(sent.filter(({ method }) => method === "GET").length < runs - 20);
+});
+
+test("a read that is too old or has failed is not shared", async () => {
+  const read = (after, send) => shared(db, "read", { after, ms: Infinity }, send).catch(() => "failed");
+  async function answers(first) {
+    const [before, own] = [moment(), async () => "own"];
+    return Promise.all([read(Infinity, first), read(before, own), read(moment(), own)]);
+  }
+  assert.deepEqual(await answers(async () => "first"), ["first", "first", "own"]);
+  assert.deepEqual(await answers(() => Promise.reject(new Error())), ["failed", "own", "own"]);
 });
 
 test("an answer that another has overtaken is a conflict", async () => {

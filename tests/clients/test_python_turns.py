@@ -2,9 +2,14 @@
 
 import asyncio
 import itertools
+from unittest import mock
 
 from harness import ClientsTest
 from test_python_functions import AsyncClient
+
+# isort: split
+from quoring._rivalry import MIN_RUN_SECONDS, Rivalry
+from quoring._turns import Lines
 
 
 async def increment(tx, key):
@@ -20,6 +25,48 @@ class PythonTurns(ClientsTest):
                 self.assertEqual(db._connection.lines.by_key, {})
 
         asyncio.run(main())
+
+    def test_the_next_in_line_shares_the_read_of_a_new_call(self):
+        async def scenario(db):
+            async def work():
+                for _ in range(20):
+                    await db.transact(lambda tx: increment(tx, "workers/n"))
+
+            with mock.patch.object(type(db), "_txn", autospec=True, side_effect=type(db)._txn) as sent:
+                await asyncio.gather(*(work() for _ in range(5)))
+            self.assertEqual((await db.get("workers/n")).number, 100)
+            self.assertLess(sent.call_count, 270)
+
+        with mock.patch("quoring._rivalry.TURN_SECONDS", 60):
+            self.play(scenario)
+
+    def test_a_read_that_is_too_old_or_has_failed_is_not_shared(self):
+        async def scenario(db):
+            await db.get("flights")
+            flights = db._connection.lines.flights
+            for is_answered in True, False:
+                before, answer = flights.moment(), asyncio.Queue()
+                sending = asyncio.create_task(flights.offer("read", answer.get))
+                await asyncio.sleep(0)
+                joined = asyncio.gather(*(flights.join("read", after, 600) for after in (before, flights.moment())))
+                await asyncio.sleep(0)
+                answer.put_nowait([{}]) if is_answered else sending.cancel()
+                self.assertEqual(await joined, [[{}] if is_answered else None, None])
+
+        self.play(scenario)
+
+    def test_a_backoff_goes_on_from_the_last_one_for_its_keys(self):
+        now, lines = 0, Lines(None)
+
+        def runs_of_backoff(key, runs_later):
+            nonlocal now
+            now += runs_later * MIN_RUN_SECONDS
+            now += (pause := Rivalry(lines, 15, False)._back_off([key]))
+            return round(pause / MIN_RUN_SECONDS)
+
+        with mock.patch("quoring._rivalry.clock", lambda: now), mock.patch("random.uniform", max):
+            losses = [("a", 0.001)] * 4 + [("a", 2), ("a", 100), ("b", 0.001)]
+            self.assertEqual([runs_of_backoff(*loss) for loss in losses], [3, 5, 9, 17, 9, 3, 3])
 
     def test_a_function_that_keeps_losing_lets_others_pass(self):
         async def scenario(db):

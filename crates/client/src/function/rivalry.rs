@@ -105,8 +105,8 @@ impl<'a> Rivalry<'a> {
         self.pause(pause).await
     }
 
-    /// Goes on from the last backoff for these subjects, halved for each run since. If every call began with the
-    /// shortest backoff, each winner would soon be back in the crowd, and most runs would be wasted.
+    /// Goes on from the last backoff for these subjects, halved for each run since. If every call began with
+    /// the shortest backoff, each winner would soon be back in the crowd, and most runs would be wasted.
     fn back_off(&mut self, age: Duration, contested: Vec<Subject>) -> Duration {
         let (now, run) = (Instant::now(), self.fastest.min(self.began.elapsed()).max(SHORTEST_RUN));
         if let Some(last) = self.lines.last_backoff(&contested).filter(|last| last.ends_at < now) {
@@ -136,4 +136,24 @@ impl<'a> Rivalry<'a> {
 fn without_bounds(subject: &Subject) -> Option<Subject> {
     let Subject::Range(range) = subject else { return None };
     Some(Subject::Range(RangeJson { from: None, to: None, ..range.clone() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_backoff_goes_on_from_the_last_one_for_its_keys() {
+        let (lines, mut doublings) = (Lines::default(), Vec::new());
+        for (key, runs_later) in
+            [("a", 0.01), ("a", 0.01), ("a", 0.01), ("a", 2.0), ("b", 0.01), ("b", 100.0)]
+        {
+            tokio::time::advance(SHORTEST_RUN.mul_f64(runs_later)).await;
+            let mut rivalry = Rivalry::new(&lines, Instant::now() + AGING_TIME);
+            let subject = Subject::Cell(["t", key, "c"].map(String::from));
+            tokio::time::advance(rivalry.back_off(Duration::ZERO, vec![subject])).await;
+            doublings.push(rivalry.doublings.round() as u32);
+        }
+        assert_eq!(doublings, [1, 2, 3, 2, 1, 1]);
+    }
 }

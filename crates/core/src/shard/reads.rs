@@ -43,8 +43,8 @@ impl Read {
     ///
     /// The confirmation has a barrier, and shows that nothing has changed since the state that was read,
     /// however old that was. For example, a deposed leader reads 100 in `ann`, which has 70 by now. The new
-    /// leader has another journal, and refuses the ticket. If the old leader is elected again, its journal has
-    /// `ann`. In contrast, a failed condition ends a transaction at once, so it must not come from an old state.
+    /// leader has another journal, and refuses the ticket. If the old leader is elected again, its journal
+    /// has `ann`. In contrast, a failed condition ends a transaction at once, so it needs the barrier.
     pub fn is_tentative(&self) -> bool {
         let only_gets =
             |op: &RowOp| matches!(op.action, Action::Get { .. }) && op.condition == Condition::Always;

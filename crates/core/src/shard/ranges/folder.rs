@@ -92,6 +92,9 @@ mod tests {
 
     const SHARD: AnyShard = AnyShard { group: GroupId(1), partitioner: AnyPartitioner::Folders };
 
+    /// Four of the large values are close to the limits.
+    const SIZES: &[usize] = &[0, 9, 9, 16_300];
+
     struct CountingLookups<V>(V, Cell<usize>);
 
     impl<V: View> View for CountingLookups<V> {
@@ -144,10 +147,13 @@ mod tests {
         /// The folders `a/` and `/a/` have one arc. A limit that cuts nothing makes the shard use its index.
         #[test]
         fn the_scan_finds_what_the_index_does(
-            written in vec(("/?a/(b/)?[\\x00b/é]{0,2}", "[\\x00c]{1,2}", select(&[0, 9, 9, 16_300][..]), option::of(0..4_u64)), 0..30),
+            written in vec(
+                ("/?a/(b/)?[\\x00b/é]{0,2}", "[\\x00c]{1,2}", select(SIZES), option::of(0..4_u64)),
+                0..30,
+            ),
             prefix in "/?a/(b/)?",
             column in option::of("c"),
-            (is_previewed, is_split): (bool, bool),
+            (is_previewed, is_split) in any::<(bool, bool)>(),
         ) {
             let end = if is_split { SHARD.partitioner.position("a/b/b") } else { Position(0) };
             let arc = Some(KeyRange { start: Position(0), end });
