@@ -40,8 +40,9 @@ def hot_key(cluster: Cluster) -> None:
     for name in drivers.commands():
         with contextlib.ExitStack() as stack:
             clients = [start(stack, cluster, name) for _ in range(PROCESSES)]
-            # JavaScript is slow until it is compiled, which would flatter the ratios.
-            compete(clients[:1], 1, 2)
+            # JavaScript is slow until it is compiled, and each of many rivals would take long to get there.
+            for client in clients if name == "javascript" else ():
+                compete([client], 1, 2)
             before, burst = compete(clients[:1], 1, 2), compete(clients[:1], CALLERS, 0)
             crowd, between = compete(clients[:1], CALLERS, 6), compete(clients[:1], 1, 2)
             # A caller that starves fails only after its timeout.

@@ -8,6 +8,7 @@ import { connect, ops } from "../../clients/js/src/node/index.js";
 import { startNode } from "../../clients/js/src/node/testing.js";
 import { lastPosition, position } from "../../clients/js/src/positions.js";
 import { Range } from "../../clients/js/src/ranges.js";
+import { Turn } from "../../clients/js/src/turns.js";
 
 const binary = process.env.CLIENTS_QUORING;
 const { url, db, stop } = await startNode({ binary });
@@ -61,6 +62,15 @@ test("the next in line shares the read of a new call", async () => {
   await Promise.all(Array.from({ length: 5 }, work));
   assert.equal((await db.get("workers")).text, "100");
   assert.ok(sent.filter(({ method }) => method === "GET").length < runs - 20);
+});
+
+test("after one standstill, crossed inner calls wait for no further one", async () => {
+  const client = {};
+  for (const _ of "12") assert.ok(new Turn(client).ask(["stalled"], 0));
+  const [onA, onB] = [new Turn(client), new Turn(client)];
+  assert.ok(onA.ask(["a"], Infinity) && onB.ask(["b"], Infinity));
+  const inner = (outer, key) => outer.run(() => db.get(key).then(() => new Turn(client).ask([key], Infinity)));
+  assert.deepEqual([await inner(onA, "b"), await inner(onB, "a")], [false, true]);
 });
 
 test("a read that is too old or has failed is not shared", async () => {

@@ -7,10 +7,6 @@ from unittest import mock
 from harness import ClientsTest
 from test_python_functions import AsyncClient
 
-# isort: split
-from quoring._rivalry import MIN_RUN_SECONDS, Rivalry
-from quoring._turns import Lines
-
 
 async def increment(tx, key):
     entry = await tx.get(key)
@@ -55,18 +51,23 @@ class PythonTurns(ClientsTest):
 
         self.play(scenario)
 
-    def test_a_backoff_goes_on_from_the_last_one_for_its_keys(self):
-        now, lines = 0, Lines(None)
+    def test_crossed_inner_calls_wait_for_no_standstill(self):
+        async def scenario(db):
+            async def call(own, other):
+                async def outer(tx):
+                    await increment(tx, own)
+                    if next(runs) == 2:
+                        inner_calls.append(await db.transact(lambda inner: increment(inner, other)))
 
-        def runs_of_backoff(key, runs_later):
-            nonlocal now
-            now += runs_later * MIN_RUN_SECONDS
-            now += (pause := Rivalry(lines, 15, False)._back_off([key]))
-            return round(pause / MIN_RUN_SECONDS)
+                runs = itertools.count(1)
+                await db.transact(outer)
 
-        with mock.patch("quoring._rivalry.clock", lambda: now), mock.patch("random.uniform", max):
-            losses = [("a", 0.001)] * 4 + [("a", 2), ("a", 100), ("b", 0.001)]
-            self.assertEqual([runs_of_backoff(*loss) for loss in losses], [3, 5, 9, 17, 9, 3, 3])
+            keys, inner_calls = ["crossed/a", "crossed/b"], []
+            await asyncio.gather(*(call(*pair) for pair in [keys, keys[::-1]] * 8))
+            self.assertEqual(sum([(await db.get(key)).number for key in keys]), 16 + len(inner_calls))
+
+        with mock.patch("quoring._rivalry.TURN_SECONDS", 600):
+            self.play(scenario)
 
     def test_a_function_that_keeps_losing_lets_others_pass(self):
         async def scenario(db):

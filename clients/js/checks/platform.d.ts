@@ -11,6 +11,13 @@ declare module "node:process" {
   export default process;
 }
 
+declare module "node:async_hooks" {
+  export class AsyncLocalStorage<Store> {
+    getStore(): Store | undefined;
+    run<T>(store: Store, work: () => T): T;
+  }
+}
+
 declare module "node:fs" {
   export function readFileSync(path: string | URL): Uint8Array;
   export function writeFileSync(path: string, text: string): void;

@@ -9,10 +9,8 @@ import { Turn } from "./turns.js";
 /** @typedef {import("./run.js").Run} Run */
 
 const MIN_RUN_MS = 4;
-const MAX_DOUBLINGS = 7;
+const MAX_BACKOFF_RUNS = 32;
 const MAX_BACKOFF_MS = 500;
-/** A backoff leaves time for about this many further runs before the deadline. */
-const MIN_RUNS_LEFT = 16;
 /** Within this time, a call's backoff shrinks to one run, so the calls that have lost for longest try most often. */
 const AGING_MS = 4000;
 /** A turn lasts this long, and three runs more. */
@@ -25,17 +23,14 @@ const subjectOf = ({ members }) => JSON.stringify({ ...members, version: undefin
 /** @type {(condition: Condition) => string} Ranges with other bounds may overlap a range. */
 const withoutBounds = ({ members }) => subjectOf({ members: { ...members, from: undefined, to: undefined } });
 
-/**
- * The commit of each client that has failed last: when its backoff ends, and how often that backoff was doubled.
- * @type {WeakMap<object, { resumesAt: number, keys: Set<string>, doublings: number }>}
- */
+/** @type {WeakMap<object, { at: number, keys: Set<string> }>} The commit of each client that has failed last. */
 const lastLossOf = new WeakMap();
 
 export class Rivalry {
   conflicts = 0;
   began = now();
   #fastestMs = Infinity;
-  #doublings = 0;
+  #losses = 0;
   #losingSince = Infinity;
   #hasYielded = false;
   #joinsAfter = Infinity;
@@ -64,7 +59,7 @@ export class Rivalry {
 
   /** @param {Run} run Ends a first run that would spoil a rival's turn, or fail after that rival's commit. */
   async beforeCommit({ reads, written }) {
-    if (this.#doublings) return;
+    if (this.#losses) return;
     const [contested, tookMs] = [reads.changedBy(written), now() - this.began];
     const [keys, loss] = [contested.map(subjectOf), lastLossOf.get(this.view.connection)];
     // The commit is not timed yet, and takes about twice as long as a read.
@@ -73,8 +68,7 @@ export class Rivalry {
       throw Object.assign(new Conflict("another function changes what this one has read"), { failed: contested[0] });
     }
     // A winner reads again before any other client does, so without this gap it would win every race.
-    const hasRivals = loss && now() < loss.resumesAt + AGING_MS && keys.some((key) => loss.keys.has(key));
-    if (tookMs > 2 * MIN_RUN_MS && hasRivals) {
+    if (tookMs > 2 * MIN_RUN_MS && loss && now() < loss.at + AGING_MS && keys.some((key) => loss.keys.has(key))) {
       await this.#pause((Math.random() * Math.min(tookMs, this.view.deadline - now())) / 2);
     }
   }
@@ -84,9 +78,10 @@ export class Rivalry {
     const { turn, view } = this;
     let pauseMs = 0;
     if (++this.conflicts > 1 || (written.length && !this.#hasYielded)) {
+      pauseMs = this.#backOff();
       const contested = reads.changedBy(written);
       const keys = [...contested.map(subjectOf), ...contested.map(withoutBounds)];
-      pauseMs = this.#backOff(keys);
+      lastLossOf.set(view.connection, { at: now(), keys: new Set(keys) });
       if (now() > this.#losingSince + HOLD_MS) {
         turn.stepBack();
         await this.#pause(pauseMs);
@@ -103,25 +98,12 @@ export class Rivalry {
     await this.#pause(pauseMs);
   }
 
-  /**
-   * Goes on from the last backoff for these keys, halved for each run since. If every call began with the shortest
-   * backoff, each winner would soon be back in the crowd.
-   * @param {string[]} keys
-   */
-  #backOff(keys) {
-    const [at, last] = [now(), lastLossOf.get(this.view.connection)];
-    this.#losingSince = Math.min(this.#losingSince, at);
-    this.#fastestMs = Math.max(MIN_RUN_MS, Math.min(this.#fastestMs, at - this.began));
-    const [runMs, leftMs] = [this.#fastestMs, Math.max(0, this.view.deadline - at)];
-    if (last && last.resumesAt < at && keys.some((key) => last.keys.has(key))) {
-      this.#doublings = Math.max(this.#doublings, last.doublings - (at - last.resumesAt) / runMs);
-    }
-    this.#doublings = Math.min(this.#doublings + 1, MAX_DOUBLINGS);
-    const youth = Math.max(0, 1 - (at - this.#losingSince) / AGING_MS);
-    const longestMs = Math.min(runMs * 2 ** this.#doublings, MAX_BACKOFF_MS, leftMs / MIN_RUNS_LEFT);
-    const pauseMs = Math.random() * (runMs + youth * longestMs);
-    lastLossOf.set(this.view.connection, { resumesAt: at + pauseMs, keys: new Set(keys), doublings: this.#doublings });
-    return pauseMs;
+  #backOff() {
+    this.#losingSince = Math.min(this.#losingSince, now());
+    this.#fastestMs = Math.max(MIN_RUN_MS, Math.min(this.#fastestMs, now() - this.began));
+    const youth = Math.max(0, 1 - (now() - this.#losingSince) / AGING_MS);
+    const longestMs = Math.min(this.#fastestMs * Math.min(2 ** ++this.#losses, MAX_BACKOFF_RUNS), MAX_BACKOFF_MS);
+    return Math.random() * (this.#fastestMs + youth * longestMs);
   }
 
   /** @param {number} ms */

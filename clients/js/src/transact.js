@@ -48,7 +48,7 @@ class TimedView extends View {
  */
 async function attempt(view, run, rivalry, work, fenced) {
   const send = fenced ?? txn;
-  const outcome = await run.perform(work, view.signal);
+  const outcome = await run.perform((tx) => rivalry.turn.run(() => work(tx)), view.signal);
   if (run.reads.conflict) throw run.reads.conflict;
   const conditions = run.reads.conditions();
   const validate = async () => (fenced || conditions.length) && send(view, conditions, {});

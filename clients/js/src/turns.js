@@ -1,8 +1,11 @@
 // Lets a client's functions take turns for the keys and ranges that they compete for. No result depends on this.
 //
 // A call waits in the lines of all its keys, and holds none meanwhile. All lines have one order, by age, so calls
-// cannot wait for each other in a circle. But a function may wait for a call of its own, or hang. If a line stands
-// still, its youngest call therefore goes next, which a nested call usually is.
+// cannot wait for each other in a circle. But a function may run a further function during its turn. That inner call
+// goes to the front, and does not wait for a holder that has an inner call too.
+//
+// A function may also hang, or have an inner call that is not known as one. If a line stands still, its youngest call
+// therefore goes next, which an inner call usually is.
 
 import { moment } from "./flights.js";
 import { Notifier, now } from "./time.js";
@@ -11,6 +14,18 @@ import { Notifier, now } from "./time.js";
 const LOOK_MS = 50;
 /** How long the youngest go first after a call has run out of time in its turn. The oldest would expire, too. */
 const RUSH_MS = 1000;
+const INNER_HEAD_START = 2 ** 52;
+
+/** @typedef {{ getStore(): Turn | undefined, run<T>(turn: Turn, work: () => T): T }} Context */
+/** @type {Context | undefined} Tells which function is running. Browsers have no such thing. */
+let context;
+/** A context that is in use slows all promises of Node 20 down, so it waits for the first line that stands still. */
+let hasStoodStill = false;
+
+/** @param {Context} ofPlatform */
+export function setContext(ofPlatform) {
+  context = ofPlatform;
+}
 
 class Line {
   /** @type {Turn[]} */
@@ -26,7 +41,8 @@ class Line {
   /** @param {Turn} turn */
   admits(turn) {
     const following = this.waiting.at(now() < this.rushesUntil ? -1 : 0);
-    return (following === turn && !this.holder) || (this.waiting.at(-1) === turn && this.stallsAt <= now());
+    const isNext = this.holder ? turn.outer && this.holder.innerCalls > 0 : following === turn;
+    return isNext || (this.waiting.at(-1) === turn && this.stallsAt <= now());
   }
 
   /** @param {Turn} turn */
@@ -45,6 +61,9 @@ let calls = 0;
 export class Turn {
   number = calls++;
   woken = new Notifier();
+  /** @type {Turn | null} The call whose function has made this one, if a turn is held meanwhile. */
+  outer = null;
+  innerCalls = 0;
   /** @type {Map<string, Line>} */
   #lines;
   /** @type {[string, Line][]} */
@@ -56,6 +75,20 @@ export class Turn {
   constructor(connection) {
     this.#lines = linesOf.get(connection) ?? new Map();
     linesOf.set(connection, this.#lines);
+    const running = context?.getStore();
+    if (running?.isInTurn) {
+      [this.outer, this.number] = [running, this.number - INNER_HEAD_START];
+      running.innerCalls++;
+    }
+  }
+
+  get isInTurn() {
+    return this.#own.length > 0 || this.outer !== null;
+  }
+
+  /** @type {<T>(work: () => T) => T} Runs the call's function. */
+  run(work) {
+    return context && hasStoodStill && this.isInTurn ? context.run(this, work) : work();
   }
 
   /**
@@ -80,6 +113,7 @@ export class Turn {
     if (!this.#own.every(([, line]) => line.admits(this))) return false;
     this.#isWaiting = false;
     for (const [, line] of this.#own) {
+      hasStoodStill ||= line.holder !== null;
       [line.holder, line.stallsAt] = [this, now() + this.#ms];
       line.remove(this);
     }
@@ -119,6 +153,8 @@ export class Turn {
 
   /** @param {boolean} isServed */
   end(isServed) {
+    if (this.outer) this.outer.innerCalls--;
+    this.outer = null;
     for (const [, line] of this.#own) {
       if (isServed) line.servedAt = now();
       else if (line.holder === this) line.rushesUntil = now() + RUSH_MS;

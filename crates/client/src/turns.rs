@@ -2,12 +2,18 @@
 //! this.
 //!
 //! A call waits in the lines of all its keys, and holds none meanwhile. All lines have one order, by age, so
-//! calls cannot wait for each other in a circle. But a function may wait for a call of its own, or may not be
-//! polled. If a line stands still, its youngest call therefore goes next, which a nested call usually is.
+//! calls cannot wait for each other in a circle. But a function may run a further function during its turn.
+//! That inner call goes to the front, and does not wait for a holder that has an inner call too.
+//!
+//! A function may also wait for a call in another task, or may not be polled. If a line stands still, its
+//! youngest call therefore goes next.
 
 use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -24,6 +30,17 @@ const TURN_LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the youngest go first after a call has run out of time in its turn. The oldest would, too.
 const RUSH_TIME: Duration = Duration::from_secs(1);
 
+/// The numbers of inner calls are lower by this much.
+const INNER_HEAD_START: u64 = 1 << 62;
+
+/// The calls of all clients, because a function may use another client.
+static NEXT_CALL: AtomicU64 = AtomicU64::new(INNER_HEAD_START);
+
+tokio::task_local! {
+    /// The call whose function is being polled, if a turn is held meanwhile.
+    static RUNNING: Option<u64>;
+}
+
 /// What a condition is about.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Subject {
@@ -38,17 +55,11 @@ pub(super) struct Lines(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     process: u32,
-    calls: u64,
+    /// Each inner call that is under way, after its outer one.
+    inner_calls: BTreeSet<(u64, u64)>,
     lines: BTreeMap<Subject, Line>,
-    /// The commit that has failed last, and its subjects.
-    last_loss: Option<(Backoff, Vec<Subject>)>,
-}
-
-/// The pause after a commit has failed.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Backoff {
-    pub(super) ends_at: Instant,
-    pub(super) doublings: f64,
+    /// When a commit has last failed, and its subjects.
+    last_loss: Option<(Instant, Vec<Subject>)>,
 }
 
 #[derive(Debug, Default)]
@@ -85,15 +96,16 @@ impl Lines {
         self.lock().lines.contains_key(subject)
     }
 
-    pub(super) fn note_loss(&self, backoff: Backoff, subjects: Vec<Subject>) {
-        self.lock().last_loss = Some((backoff, subjects));
+    pub(super) fn note_loss(&self, subjects: Vec<Subject>) {
+        self.lock().last_loss = Some((Instant::now(), subjects));
     }
 
-    /// Returns the backoff of the commit that has failed last, if that commit had one of these subjects.
-    pub(super) fn last_backoff(&self, subjects: &[Subject]) -> Option<Backoff> {
-        let state = self.lock();
-        let (backoff, lost) = state.last_loss.as_ref()?;
-        subjects.iter().any(|it| lost.contains(it)).then_some(*backoff)
+    /// Returns whether the last commit that has failed was recent, and had one of these subjects.
+    pub(super) fn has_lost(&self, subjects: &[Subject], within: Duration) -> bool {
+        self.lock()
+            .last_loss
+            .as_ref()
+            .is_some_and(|(at, lost)| at.elapsed() < within && subjects.iter().any(|it| lost.contains(it)))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -105,6 +117,8 @@ impl Lines {
 pub(super) struct Turn<'a> {
     lines: &'a Lines,
     call: u64,
+    /// Its entry among the inner calls, if it is one.
+    as_inner: Option<(u64, u64)>,
     woken: Arc<Notify>,
     subjects: Vec<Subject>,
     length: Duration,
@@ -120,9 +134,17 @@ impl<'a> Turn<'a> {
         if std::mem::replace(&mut state.process, process) != process {
             state.lines.clear();
         }
-        state.calls += 1;
+        let outer = RUNNING.try_with(|call| *call).ok().flatten();
+        let call = NEXT_CALL.fetch_add(1, Relaxed) - outer.map_or(0, |_| INNER_HEAD_START);
+        let as_inner = outer.map(|outer| (outer, call));
+        state.inner_calls.extend(as_inner);
         let (woken, subjects, length) = Default::default();
-        Self { lines, call: state.calls, woken, subjects, length, is_waiting: false, is_served: false }
+        Self { lines, call, as_inner, woken, subjects, length, is_waiting: false, is_served: false }
+    }
+
+    /// Encloses a poll of the call's function.
+    pub(super) fn running<T>(&self, poll: impl FnOnce() -> T) -> T {
+        RUNNING.sync_scope((!self.subjects.is_empty() || self.as_inner.is_some()).then_some(self.call), poll)
     }
 
     /// Gives up any other subjects, and asks to have these for some time. Returns whether it has them now.
@@ -139,8 +161,7 @@ impl<'a> Turn<'a> {
     pub(super) fn step_back(&mut self) {
         let mut state = self.lines.lock();
         self.leave(&mut state);
-        state.calls += 1;
-        self.call = state.calls;
+        self.call = NEXT_CALL.fetch_add(1, Relaxed);
     }
 
     /// Waits for the turn, or the deadline. No time counts while the line moves.
@@ -167,7 +188,9 @@ impl<'a> Turn<'a> {
     }
 
     fn take(&mut self, state: &mut State) -> bool {
-        let is_admitted = self.own(state).all(|line| line.admits(self.call));
+        let has_inner = |holder| state.inner_calls.range((holder, 0)..(holder + 1, 0)).next().is_some();
+        let may_pass = |line: &Line| self.as_inner.is_some() && line.holder.is_some_and(has_inner);
+        let is_admitted = self.own(state).all(|line| line.admits(self.call) || may_pass(line));
         for subject in self.subjects.iter().filter(|_| is_admitted) {
             let Some(line) = state.lines.get_mut(subject) else { continue };
             (line.holder, line.stalls_at) = (Some(self.call), Some(Instant::now() + self.length));
@@ -194,6 +217,9 @@ impl<'a> Turn<'a> {
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
         let mut state = self.lines.lock();
+        if let Some(entry) = &self.as_inner {
+            state.inner_calls.remove(entry);
+        }
         for subject in &self.subjects {
             match state.lines.get_mut(subject) {
                 Some(line) if self.is_served => line.served_at = Some(Instant::now()),
@@ -243,6 +269,20 @@ mod tests {
         assert_eq!(turns.each_mut().map(has_turn), [true, false, true, true]);
         drop(turns);
         assert!(lines.lock().lines.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn crossed_inner_calls_wait_for_no_standstill() {
+        let lines = Lines::default();
+        let [on_a, mut on_b, mut behind] = ["a", "b", "b"].map(|key| asking(&lines, &[key]));
+        let mut first = on_a.running(|| asking(&lines, &["b"]));
+        assert!(!has_turn(&mut first));
+        assert!(has_turn(&mut on_b.running(|| asking(&lines, &["a"]))));
+        on_b.is_served = true;
+        drop(on_b);
+        assert_eq!([&mut behind, &mut first].map(has_turn), [false, true]);
+        drop(first);
+        assert!(lines.lock().inner_calls.is_empty());
     }
 
     #[tokio::test(start_paused = true)]

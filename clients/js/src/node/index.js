@@ -1,9 +1,11 @@
 // The entry of the package for Node, which adds the variables of the command line, and files.
 
+import { AsyncLocalStorage } from "node:async_hooks";
 import process from "node:process";
 import * as checks from "../checks.js";
 import { Client } from "../client.js";
 import { parseUrls } from "../nodes.js";
+import { setContext } from "../turns.js";
 import { readText } from "./files.js";
 import { secureFetch } from "./tls.js";
 
@@ -12,6 +14,8 @@ export { ops } from "../ops.js";
 export { json } from "../values.js";
 
 const DEFAULT_SERVER = "http://127.0.0.1:7001";
+
+setContext(new AsyncLocalStorage());
 
 /** @type {typeof import("../../types.js").connect} */
 export function connect(servers = process.env.QUORING_SERVER || DEFAULT_SERVER, options = {}) {

@@ -99,7 +99,8 @@ async def _run(
 
     try:
         try:
-            result = await function(AsyncTransaction(reads, writes))
+            with rivalry.turn.running():
+                result = await function(AsyncTransaction(reads, writes))
         finally:
             reads.has_ended = True
         # A task that the function has started and forgotten fails the run with its first call.

@@ -4,20 +4,18 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Awaitable, Callable, Collection, Hashable
+from collections.abc import Awaitable, Callable, Hashable
 
 from ._reads import Outdated, Reads, subject_of
 from ._runtime import clock
-from ._turns import Lines, Loss, Turn
+from ._turns import Lines, Turn
 from ._values import Members
 from ._writes import Writes
 from .ops import Condition
 
 MIN_RUN_SECONDS = 0.004
-MAX_DOUBLINGS = 7
+MAX_BACKOFF_RUNS = 32
 MAX_BACKOFF_SECONDS = 0.5
-MIN_RUNS_LEFT = 16
-"""A backoff leaves time for about this many further runs before the deadline."""
 AGING_SECONDS = 4.0
 """Within this time, a call's backoff shrinks to one run, so the calls that have lost for longest try most often."""
 TURN_SECONDS = 0.1
@@ -35,7 +33,7 @@ class Rivalry:
         self._lines = lines
         self._is_patient = is_patient
         self._fastest = math.inf
-        self._doublings = 0.0
+        self._losses = 0
         self._losing_since = math.inf
         self._has_yielded = False
         self._joins_after: int | None = None
@@ -49,16 +47,15 @@ class Rivalry:
 
     async def before_commit(self, reads: Reads, writes: Writes) -> None:
         """Ends a first run that would spoil a rival's turn, or fail after that rival's commit."""
-        if self._doublings or not (contested := reads.changed_by(writes.by_cell)):
+        if self._losses or not (contested := reads.changed_by(writes.by_cell)):
             return
-        took, loss = clock() - self.began, self._lines.last_loss
+        took, (lost_at, lost) = clock() - self.began, self._lines.last_loss
         # The commit is not timed yet, and takes about twice as long as a read.
         if not self.conflicts and not self.turn.ask(contested, TURN_SECONDS + 6 * took):
             self._has_yielded, reads.failure = True, Outdated(next(iter(contested.values())))
             raise reads.failure
         # A winner reads again before any other client does, so without this gap it would win every race.
-        has_rivals = clock() < loss.resumes_at + AGING_SECONDS and not contested.keys().isdisjoint(loss.keys)
-        if took > 2 * MIN_RUN_SECONDS and has_rivals:
+        if took > 2 * MIN_RUN_SECONDS and clock() < lost_at + AGING_SECONDS and not contested.keys().isdisjoint(lost):
             await self._pause(random.uniform(0, min(took, self.deadline - clock()) / 2))
 
     async def after_conflict(self, failed: Condition, reads: Reads, writes: Writes) -> bool:
@@ -66,10 +63,10 @@ class Rivalry:
         self.conflicts += 1
         pause = 0.0
         if self.conflicts > 1 or (writes.by_cell and not self._has_yielded):
-            contested = reads.changed_by(writes.by_cell)
-            pause = self._back_off(contested)
+            pause, contested = self._back_off(), reads.changed_by(writes.by_cell)
             # Ranges with other bounds may overlap this one.
             keys = [*contested, *(subject_of(condition, has_bounds=False) for condition in contested.values())]
+            self._lines.last_loss = clock(), [*contested]
             if clock() > self._losing_since + HOLD_SECONDS:
                 self.turn.step_back()
                 if not await self._pause(pause):
@@ -85,22 +82,12 @@ class Rivalry:
         self._joins_after = freed if (freed := self.turn.freed()) > waiting_since else None
         return await self._pause(pause)
 
-    def _back_off(self, contested: Collection[Hashable]) -> float:
-        """Goes on from the last backoff for these keys, halved for each run since.
-
-        If every call began with the shortest backoff, each winner would soon be back in the crowd.
-        """
-        now, last = clock(), self._lines.last_loss
-        self._losing_since = min(self._losing_since, now)
-        run = self._fastest = max(MIN_RUN_SECONDS, min(self._fastest, now - self.began))
-        if last.resumes_at < now and any(key in contested for key in last.keys):
-            self._doublings = max(self._doublings, last.doublings - (now - last.resumes_at) / run)
-        self._doublings = min(self._doublings + 1, MAX_DOUBLINGS)
-        youth = max(0, 1 - (now - self._losing_since) / AGING_SECONDS)
-        longest = min(run * 2**self._doublings, MAX_BACKOFF_SECONDS, (self.deadline - now) / MIN_RUNS_LEFT)
-        pause = random.uniform(0, run + youth * max(longest, 0))
-        self._lines.last_loss = Loss(now + pause, [*contested], self._doublings)
-        return pause
+    def _back_off(self) -> float:
+        self._losses, self._losing_since = self._losses + 1, min(self._losing_since, clock())
+        run = self._fastest = max(MIN_RUN_SECONDS, min(self._fastest, clock() - self.began))
+        youth = max(0, 1 - (clock() - self._losing_since) / AGING_SECONDS)
+        longest = min(run * min(2**self._losses, MAX_BACKOFF_RUNS), MAX_BACKOFF_SECONDS)
+        return random.uniform(0, run + youth * longest)
 
     async def _pause(self, seconds: float) -> bool:
         if clock() + seconds >= self.deadline:

@@ -1,19 +1,23 @@
 """Lets a client's functions take turns for the keys and ranges that they compete for. No result depends on this.
 
 A call waits in the lines of all its keys, and holds none meanwhile. All lines have one order, by age, so calls cannot
-wait for each other in a circle. But a function may wait for a call of its own, or hang. If a line stands still, its
-youngest call therefore goes next. For example, a function has the turn for `next-id`, and runs a further function on
-that key. The inner call is the youngest, and gets the turn when the outer one has had its time.
+wait for each other in a circle. But a function may run a further function during its turn. That inner call goes to the
+front, and does not wait for a holder that has an inner call too. For example, the holder of `a` needs `b` inside, and
+the holder of `b` needs `a`. The second inner call takes its key at once, which costs the first holder one more run.
+
+A function may also hang, or wait for a call in another thread. If a line stands still, its youngest call goes next.
 """
 
 from __future__ import annotations
 
 import bisect
+import contextlib
 import dataclasses
 import itertools
 import math
 import threading
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Iterator
+from contextvars import ContextVar
 from operator import attrgetter
 
 from ._flights import Flights
@@ -25,6 +29,8 @@ RUSH_SECONDS = 1.0
 """How long the youngest go first after a call has run out of time in its turn. The oldest would expire, too."""
 
 _NUMBER = attrgetter("number")
+_INNER_HEAD_START = 2**62
+_running: ContextVar[Turn | None] = ContextVar("quoring function", default=None)
 
 
 @dataclasses.dataclass(slots=True)
@@ -41,7 +47,7 @@ class _Line:
         return self.waiting[-1 if clock() < self.rushes_until else 0]
 
     def admits(self, turn: Turn) -> bool:
-        is_next = self.following() is turn and not self.holder
+        is_next = bool(turn.outer and self.holder.inner) if self.holder else self.following() is turn
         return is_next or (self.waiting[-1] is turn and self.stalls_at <= clock())
 
     def remove(self, turn: Turn) -> None:
@@ -55,23 +61,13 @@ class _Line:
             self.following().wake()
 
 
-@dataclasses.dataclass(frozen=True, slots=True)
-class Loss:
-    """A commit that has failed."""
-
-    resumes_at: float
-    """When its backoff ends."""
-    keys: list[Hashable]
-    doublings: float
-    """How often that backoff was doubled."""
-
-
 class Lines:
     def __init__(self, runtime: Runtime) -> None:
         self.runtime = runtime
         self.by_key: dict[Hashable, _Line] = {}
         self.flights = Flights(runtime)
-        self.last_loss = Loss(-math.inf, [], 0)
+        self.last_loss: tuple[float, list[Hashable]] = (-math.inf, [])
+        """When a commit has last failed, and its keys."""
         self.numbers = itertools.count()
         self.guard = threading.RLock()
 
@@ -80,13 +76,31 @@ class Turn:
     """One call's place in the lines. The call must `end` it in any case."""
 
     def __init__(self, lines: Lines) -> None:
-        self.number = next(lines.numbers)
+        running = _running.get()
+        self.outer: Turn | None = running if running and (running._own or running.outer) else None
+        """The call whose function has made this one, if a turn is held meanwhile."""
+        self.inner: set[Turn] = set()
+        if self.outer:
+            self.outer.inner.add(self)
+        self.number: int = next(lines.numbers) - (_INNER_HEAD_START if self.outer else 0)
         self.signal: Signal | None = None
         self.is_woken = False
         self._lines = lines
         self._own: dict[Hashable, _Line] = {}
         self._seconds = 0.0
         self._is_waiting = False
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[None]:
+        """Encloses a run of the call's function."""
+        before = _running.get()
+        try:
+            _running.set(self)
+            yield
+        finally:
+            # A coroutine that is collected ends in another context.
+            if _running.get() is self:
+                _running.set(before)
 
     def ask(self, keys: Iterable[Hashable], seconds: float) -> bool:
         """Gives up any other keys, and asks to have these for some time. Returns whether the call has them now."""
@@ -134,6 +148,9 @@ class Turn:
         self.number = next(self._lines.numbers)
 
     def end(self, is_served: bool) -> None:
+        if self.outer:
+            self.outer.inner.discard(self)
+            self.outer = None
         for line in self._own.values():
             if is_served:
                 line.served_at = clock()

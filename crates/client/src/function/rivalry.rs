@@ -6,18 +6,15 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     listing::RangeJson,
-    turns::{Backoff, Lines, Subject, Turn},
+    turns::{Lines, Subject, Turn},
 };
 
 /// A shorter run counts as this long.
 const SHORTEST_RUN: Duration = Duration::from_millis(4);
 
 /// The backoff doubles this often, from the length of a run, up to [`LONGEST_BACKOFF`].
-const BACKOFF_DOUBLINGS: f64 = 7.0;
+const BACKOFF_DOUBLINGS: u32 = 5;
 const LONGEST_BACKOFF: Duration = Duration::from_millis(500);
-
-/// A backoff leaves time for about this many further runs before the deadline.
-const FEWEST_RUNS_LEFT: u32 = 16;
 
 /// Within this time, the backoff shrinks to one run, so the calls that have lost for longest try most often.
 const AGING_TIME: Duration = Duration::from_secs(4);
@@ -36,7 +33,7 @@ pub(super) struct Rivalry<'a> {
     pub(super) deadline: Instant,
     lines: &'a Lines,
     fastest: Duration,
-    doublings: f64,
+    losses: u32,
     losing_since: Option<Instant>,
     has_yielded: bool,
 }
@@ -51,7 +48,7 @@ impl<'a> Rivalry<'a> {
             deadline,
             lines,
             fastest,
-            doublings: 0.0,
+            losses: 0,
             losing_since: None,
             has_yielded: false,
         }
@@ -66,10 +63,7 @@ impl<'a> Rivalry<'a> {
             return false;
         }
         // A winner reads again before any other client does, so without this gap it would win every race.
-        if self.losing_since.is_none()
-            && took > 2 * SHORTEST_RUN
-            && self.lines.last_backoff(contested).is_some_and(|last| last.ends_at.elapsed() < AGING_TIME)
-        {
+        if self.losses == 0 && took > 2 * SHORTEST_RUN && self.lines.has_lost(contested, AGING_TIME) {
             self.pause(took.mul_f64(rand::random()) / 2).await;
         }
         true
@@ -86,9 +80,10 @@ impl<'a> Rivalry<'a> {
         let mut pause = Duration::ZERO;
         if self.conflicts > 1 || (has_writes && !self.has_yielded) {
             let age = self.losing_since.get_or_insert_with(Instant::now).elapsed();
+            pause = self.back_off(age);
             let mut subjects = contested.clone();
             subjects.extend(contested.iter().filter_map(without_bounds));
-            pause = self.back_off(age, contested);
+            self.lines.note_loss(contested);
             if age > LOSING_TIME {
                 self.turn.step_back();
                 if !self.pause(std::mem::take(&mut pause)).await {
@@ -105,22 +100,12 @@ impl<'a> Rivalry<'a> {
         self.pause(pause).await
     }
 
-    /// Goes on from the last backoff for these subjects, halved for each run since. If every call began with
-    /// the shortest backoff, each winner would soon be back in the crowd, and most runs would be wasted.
-    fn back_off(&mut self, age: Duration, contested: Vec<Subject>) -> Duration {
-        let (now, run) = (Instant::now(), self.fastest.min(self.began.elapsed()).max(SHORTEST_RUN));
-        if let Some(last) = self.lines.last_backoff(&contested).filter(|last| last.ends_at < now) {
-            self.doublings = self.doublings.max(last.doublings - (now - last.ends_at).div_duration_f64(run));
-        }
-        (self.fastest, self.doublings) = (run, BACKOFF_DOUBLINGS.min(self.doublings + 1.0));
+    fn back_off(&mut self, age: Duration) -> Duration {
+        let run = self.fastest.min(self.began.elapsed()).max(SHORTEST_RUN);
+        (self.fastest, self.losses) = (run, self.losses + 1);
         let youth = AGING_TIME.saturating_sub(age).div_duration_f64(AGING_TIME);
-        let longest = run
-            .mul_f64(self.doublings.exp2())
-            .min(LONGEST_BACKOFF)
-            .min((self.deadline - now) / FEWEST_RUNS_LEFT);
-        let pause = (run + longest.mul_f64(youth)).mul_f64(rand::random());
-        self.lines.note_loss(Backoff { ends_at: now + pause, doublings: self.doublings }, contested);
-        pause
+        let longest = LONGEST_BACKOFF.min(run * (1 << self.losses.min(BACKOFF_DOUBLINGS)));
+        (run + longest.mul_f64(youth)).mul_f64(rand::random())
     }
 
     async fn pause(&self, length: Duration) -> bool {
@@ -136,24 +121,4 @@ impl<'a> Rivalry<'a> {
 fn without_bounds(subject: &Subject) -> Option<Subject> {
     let Subject::Range(range) = subject else { return None };
     Some(Subject::Range(RangeJson { from: None, to: None, ..range.clone() }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_backoff_goes_on_from_the_last_one_for_its_keys() {
-        let (lines, mut doublings) = (Lines::default(), Vec::new());
-        for (key, runs_later) in
-            [("a", 0.01), ("a", 0.01), ("a", 0.01), ("a", 2.0), ("b", 0.01), ("b", 100.0)]
-        {
-            tokio::time::advance(SHORTEST_RUN.mul_f64(runs_later)).await;
-            let mut rivalry = Rivalry::new(&lines, Instant::now() + AGING_TIME);
-            let subject = Subject::Cell(["t", key, "c"].map(String::from));
-            tokio::time::advance(rivalry.back_off(Duration::ZERO, vec![subject])).await;
-            doublings.push(rivalry.doublings.round() as u32);
-        }
-        assert_eq!(doublings, [1, 2, 3, 2, 1, 1]);
-    }
 }

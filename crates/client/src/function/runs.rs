@@ -88,11 +88,13 @@ impl Client {
             }
             let tx = Ending(Tx::begin(self, source));
             let mut running = pin!(async { function(tx.0.clone()).await });
-            let caught =
-                poll_fn(|context| match catch_unwind(AssertUnwindSafe(|| running.as_mut().poll(context))) {
+            let caught = poll_fn(|context| {
+                let poll = AssertUnwindSafe(|| running.as_mut().poll(context));
+                match rivalry.turn.running(|| catch_unwind(poll)) {
                     Ok(poll) => poll.map(Ok),
                     Err(panic) => Poll::Ready(Err(panic)),
-                });
+                }
+            });
             let Ok(result) = timeout_at(rivalry.deadline, caught).await else { break };
             let has_succeeded = matches!(result, Ok(Ok(_)));
             let mut run = tx.0.end();
