@@ -23,7 +23,8 @@ use crate::shard::{
     view::{Fatal, View, try_scan},
 };
 
-/// The bytes of keys and values after which a scan gives way to the index. This bounds the wasted work.
+/// The bytes of keys and values after which a scan gives way to the index. Removed cells do not count: both
+/// ways pass them until a compaction.
 const MAX_FOLDER_SCAN_BYTES: usize = 64 << 10;
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -66,8 +67,11 @@ pub(super) fn scan(
         }
         Ok(ControlFlow::Continue(()))
     })?;
+    if bytes > MAX_FOLDER_SCAN_BYTES {
+        return Ok(None);
+    }
     cells.sort_unstable();
-    Ok((bytes <= MAX_FOLDER_SCAN_BYTES).then_some(cells))
+    Ok(Some(cells))
 }
 
 #[cfg(test)]
