@@ -64,9 +64,8 @@ test("the next in line shares the read of a new call", async () => {
   assert.ok(sent.filter(({ method }) => method === "GET").length < runs - 20);
 });
 
-test("after one standstill, crossed inner calls wait for no further one", async () => {
+test("crossed inner calls wait for no standstill", async () => {
   const client = {};
-  for (const _ of "12") assert.ok(new Turn(client).ask(["stalled"], 0));
   const [onA, onB] = [new Turn(client), new Turn(client)];
   assert.ok(onA.ask(["a"], Infinity) && onB.ask(["b"], Infinity));
   const inner = (outer, key) => outer.run(() => db.get(key).then(() => new Turn(client).ask([key], Infinity)));

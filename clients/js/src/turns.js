@@ -19,8 +19,6 @@ const INNER_HEAD_START = 2 ** 52;
 /** @typedef {{ getStore(): Turn | undefined, run<T>(turn: Turn, work: () => T): T }} Context */
 /** @type {Context | undefined} Tells which function is running. Browsers have no such thing. */
 let context;
-/** A context that is in use slows all promises of Node 20 down, so it waits for the first line that stands still. */
-let hasStoodStill = false;
 
 /** @param {Context} ofPlatform */
 export function setContext(ofPlatform) {
@@ -86,9 +84,9 @@ export class Turn {
     return this.#own.length > 0 || this.outer !== null;
   }
 
-  /** @type {<T>(work: () => T) => T} Runs the call's function. */
+  /** @type {<T>(work: () => T) => T} Runs the call's function. A context slows Node 20, so only turns have one. */
   run(work) {
-    return context && hasStoodStill && this.isInTurn ? context.run(this, work) : work();
+    return context && this.isInTurn ? context.run(this, work) : work();
   }
 
   /**
@@ -113,7 +111,6 @@ export class Turn {
     if (!this.#own.every(([, line]) => line.admits(this))) return false;
     this.#isWaiting = false;
     for (const [, line] of this.#own) {
-      hasStoodStill ||= line.holder !== null;
       [line.holder, line.stallsAt] = [this, now() + this.#ms];
       line.remove(this);
     }
