@@ -9,7 +9,8 @@ import { Turn } from "./turns.js";
 /** @typedef {import("./run.js").Run} Run */
 
 const MIN_RUN_MS = 4;
-const MAX_BACKOFF_RUNS = 32;
+/** The backoff begins with two runs, and grows fourfold, because each lost run also slows the winner. */
+const MAX_BACKOFF_RUNS = 64;
 const MAX_BACKOFF_MS = 500;
 /** Within this time, a call's backoff shrinks to one run, so the calls that have lost for longest try most often. */
 const AGING_MS = 4000;
@@ -102,7 +103,7 @@ export class Rivalry {
     this.#losingSince = Math.min(this.#losingSince, now());
     this.#fastestMs = Math.max(MIN_RUN_MS, Math.min(this.#fastestMs, now() - this.began));
     const youth = Math.max(0, 1 - (now() - this.#losingSince) / AGING_MS);
-    const longestMs = Math.min(this.#fastestMs * Math.min(2 ** ++this.#losses, MAX_BACKOFF_RUNS), MAX_BACKOFF_MS);
+    const longestMs = Math.min(this.#fastestMs * Math.min(2 * 4 ** this.#losses++, MAX_BACKOFF_RUNS), MAX_BACKOFF_MS);
     return Math.random() * (this.#fastestMs + youth * longestMs);
   }
 

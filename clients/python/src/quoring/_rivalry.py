@@ -14,7 +14,8 @@ from ._writes import Writes
 from .ops import Condition
 
 MIN_RUN_SECONDS = 0.004
-MAX_BACKOFF_RUNS = 32
+MAX_BACKOFF_RUNS = 64
+"""The backoff begins with two runs, and grows fourfold, because each lost run also slows the winner."""
 MAX_BACKOFF_SECONDS = 0.5
 AGING_SECONDS = 4.0
 """Within this time, a call's backoff shrinks to one run, so the calls that have lost for longest try most often."""
@@ -86,7 +87,7 @@ class Rivalry:
         self._losses, self._losing_since = self._losses + 1, min(self._losing_since, clock())
         run = self._fastest = max(MIN_RUN_SECONDS, min(self._fastest, clock() - self.began))
         youth = max(0, 1 - (clock() - self._losing_since) / AGING_SECONDS)
-        longest = min(run * min(2**self._losses, MAX_BACKOFF_RUNS), MAX_BACKOFF_SECONDS)
+        longest = min(run * min(4**self._losses // 2, MAX_BACKOFF_RUNS), MAX_BACKOFF_SECONDS)
         return random.uniform(0, run + youth * longest)
 
     async def _pause(self, seconds: float) -> bool:

@@ -12,8 +12,8 @@ use crate::{
 /// A shorter run counts as this long.
 const SHORTEST_RUN: Duration = Duration::from_millis(4);
 
-/// The backoff doubles this often, from the length of a run, up to [`LONGEST_BACKOFF`].
-const BACKOFF_DOUBLINGS: u32 = 5;
+/// The backoff begins with two runs, and grows fourfold, because each lost run also slows the winner.
+const MAX_BACKOFF_RUNS: u32 = 64;
 const LONGEST_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Within this time, the backoff shrinks to one run, so the calls that have lost for longest try most often.
@@ -104,7 +104,7 @@ impl<'a> Rivalry<'a> {
         let run = self.fastest.min(self.began.elapsed()).max(SHORTEST_RUN);
         (self.fastest, self.losses) = (run, self.losses + 1);
         let youth = AGING_TIME.saturating_sub(age).div_duration_f64(AGING_TIME);
-        let longest = LONGEST_BACKOFF.min(run * (1 << self.losses.min(BACKOFF_DOUBLINGS)));
+        let longest = LONGEST_BACKOFF.min(run * MAX_BACKOFF_RUNS.min(4_u32.saturating_pow(self.losses) / 2));
         (run + longest.mul_f64(youth)).mul_f64(rand::random())
     }
 
