@@ -8,6 +8,8 @@ import { connect, ops } from "../../clients/js/src/node/index.js";
 import { startNode } from "../../clients/js/src/node/testing.js";
 import { lastPosition, position } from "../../clients/js/src/positions.js";
 import { Range } from "../../clients/js/src/ranges.js";
+import { Rivalry } from "../../clients/js/src/rivalry.js";
+import { now } from "../../clients/js/src/time.js";
 import { Turn } from "../../clients/js/src/turns.js";
 
 const binary = process.env.CLIENTS_QUORING;
@@ -70,6 +72,25 @@ test("crossed inner calls wait for no standstill", async () => {
   assert.ok(onA.ask(["a"], Infinity) && onB.ask(["b"], Infinity));
   const inner = (outer, key) => outer.run(() => db.get(key).then(() => new Turn(client).ask([key], Infinity)));
   assert.deepEqual([await inner(onA, "b"), await inner(onB, "a")], [false, true]);
+});
+
+test("a young call that is aborted lets no further one pass", () => {
+  const client = {};
+  const [old, young, late] = [new Turn(client), new Turn(client), new Turn(client)];
+  const ask = (turn) => turn.ask(["a"], Infinity);
+  assert.deepEqual([young, old, late].map(ask), [true, false, false]);
+  young.end(false);
+  assert.deepEqual([late, old].map(ask), [false, true]);
+});
+
+test("a slow run has a short backoff", async () => {
+  const pauses = [];
+  const connection = { pauseUntil: async (at) => pauses.push(at - now()) };
+  const rivalry = Object.assign(new Rivalry({ connection, deadline: Infinity }, true), { began: now() - 500_000 });
+  const run = { reads: { changedBy: () => [] }, written: ["a"] };
+  for (let loss = 0; loss < 20; loss++) await rivalry.afterConflict({}, run);
+  const longest = Math.max(...pauses);
+  assert.ok(longest > 0 && longest <= 1000, `${longest} ms`);
 });
 
 test("a read that is too old or has failed is not shared", async () => {

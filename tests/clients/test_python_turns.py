@@ -5,6 +5,8 @@ import itertools
 from unittest import mock
 
 from harness import ClientsTest
+from quoring._rivalry import MAX_BACKOFF_SECONDS, Rivalry
+from quoring._turns import Turn
 from test_python_functions import AsyncClient
 
 
@@ -68,6 +70,28 @@ class PythonTurns(ClientsTest):
 
         with mock.patch("quoring._rivalry.TURN_SECONDS", 600):
             self.play(scenario)
+
+    def test_a_young_call_that_is_cancelled_lets_no_further_one_pass(self):
+        async def scenario(db):
+            first, old, young, late = (Turn(db._connection.lines) for _ in range(4))
+            self.assertEqual([turn.ask(["a"], 600) for turn in (young, old, late)], [True, False, False])
+            young.end(is_served=False)
+            self.assertEqual([turn.ask(["a"], 600) for turn in (late, first)], [False, True])
+            first.end(is_served=False)
+            self.assertEqual([turn.ask(["a"], 600) for turn in (old, late)], [False, True])
+            for turn in old, late:
+                turn.end(is_served=True)
+
+        with mock.patch("quoring._turns.RUSH_SECONDS", 600):
+            self.play(scenario)
+
+    def test_a_slow_run_has_a_short_backoff(self):
+        async def scenario(db):
+            rivalry = Rivalry(db._connection.lines, 600, is_patient=True)
+            rivalry.began -= 1000 * MAX_BACKOFF_SECONDS
+            self.assertLessEqual(max(rivalry._back_off() for _ in range(40)), 2 * MAX_BACKOFF_SECONDS)
+
+        self.play(scenario)
 
     def test_a_function_that_keeps_losing_lets_others_pass(self):
         async def scenario(db):

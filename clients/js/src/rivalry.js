@@ -104,7 +104,8 @@ export class Rivalry {
     this.#fastestMs = Math.max(MIN_RUN_MS, Math.min(this.#fastestMs, now() - this.began));
     const youth = Math.max(0, 1 - (now() - this.#losingSince) / AGING_MS);
     const longestMs = Math.min(this.#fastestMs * Math.min(2 * 4 ** this.#losses++, MAX_BACKOFF_RUNS), MAX_BACKOFF_MS);
-    return Math.random() * (this.#fastestMs + youth * longestMs);
+    // A call may pause in its turn, so one slow run must not hold its line up for as long again.
+    return Math.random() * (Math.min(this.#fastestMs, MAX_BACKOFF_MS) + youth * longestMs);
   }
 
   /** @param {number} ms */

@@ -12,7 +12,10 @@ import { Notifier, now } from "./time.js";
 
 /** How often the youngest call looks whether its line stands still. */
 const LOOK_MS = 50;
-/** How long the youngest go first after a call has run out of time in its turn. The oldest would expire, too. */
+/**
+ * How long the youngest go first after the oldest call has run out of time in its turn. The next would expire, too.
+ * A younger call does not prolong this time, or a trickle of aborted calls would starve the old ones.
+ */
 const RUSH_MS = 1000;
 const INNER_HEAD_START = 2 ** 52;
 
@@ -153,8 +156,9 @@ export class Turn {
     if (this.outer) this.outer.innerCalls--;
     this.outer = null;
     for (const [, line] of this.#own) {
+      const isOldest = this.number < (line.waiting.at(0)?.number ?? Infinity);
       if (isServed) line.servedAt = now();
-      else if (line.holder === this) line.rushesUntil = now() + RUSH_MS;
+      else if (line.holder === this && isOldest) line.rushesUntil = now() + RUSH_MS;
     }
     this.#leave();
   }

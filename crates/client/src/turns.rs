@@ -27,7 +27,8 @@ use crate::{home::process_id, listing::RangeJson};
 /// How often the youngest call looks whether its line stands still.
 const TURN_LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long the youngest go first after a call has run out of time in its turn. The oldest would, too.
+/// How long the youngest go first after the oldest call has run out of time in its turn. The next would, too.
+/// A younger call does not prolong this time, or a trickle of dropped calls would starve the old ones.
 const RUSH_TIME: Duration = Duration::from_secs(1);
 
 /// The numbers of inner calls are lower by this much.
@@ -223,7 +224,9 @@ impl Drop for Turn<'_> {
         for subject in &self.subjects {
             match state.lines.get_mut(subject) {
                 Some(line) if self.is_served => line.served_at = Some(Instant::now()),
-                Some(line) if line.holder == Some(self.call) => {
+                Some(line)
+                    if line.holder == Some(self.call) && line.waiting.range(..self.call).next().is_none() =>
+                {
                     line.rushes_until = Some(Instant::now() + RUSH_TIME)
                 }
                 _ => {}
@@ -307,5 +310,16 @@ mod tests {
         let [first, mut turns @ ..] = [(); 3].map(|()| asking(&lines, &["a"]));
         drop(first);
         assert_eq!(turns.each_mut().map(has_turn), [false, true]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_young_call_that_is_dropped_lets_no_further_one_pass() {
+        let lines = Lines::default();
+        let [first, mut old, mut middle, mut young] = [(); 4].map(|()| asking(&lines, &["a"]));
+        drop(first);
+        assert!(has_turn(&mut young));
+        tokio::time::advance(RUSH_TIME).await;
+        drop(young);
+        assert_eq!([&mut middle, &mut old].map(has_turn), [false, true]);
     }
 }

@@ -88,7 +88,8 @@ class Rivalry:
         run = self._fastest = max(MIN_RUN_SECONDS, min(self._fastest, clock() - self.began))
         youth = max(0, 1 - (clock() - self._losing_since) / AGING_SECONDS)
         longest = min(run * min(4**self._losses // 2, MAX_BACKOFF_RUNS), MAX_BACKOFF_SECONDS)
-        return random.uniform(0, run + youth * longest)
+        # A call may pause in its turn, so one slow run must not hold its line up for as long again.
+        return random.uniform(0, min(run, MAX_BACKOFF_SECONDS) + youth * longest)
 
     async def _pause(self, seconds: float) -> bool:
         if clock() + seconds >= self.deadline:

@@ -26,7 +26,8 @@ from ._runtime import Runtime, Signal, clock
 LOOK_SECONDS = 0.05
 """How often the youngest call looks whether its line stands still."""
 RUSH_SECONDS = 1.0
-"""How long the youngest go first after a call has run out of time in its turn. The oldest would expire, too."""
+"""How long the youngest go first after the oldest call has run out of time in its turn. The next would expire, too.
+A younger call does not prolong this time, or a trickle of cancelled calls would starve the old ones."""
 
 _NUMBER = attrgetter("number")
 _INNER_HEAD_START = 2**62
@@ -154,7 +155,7 @@ class Turn:
         for line in self._own.values():
             if is_served:
                 line.served_at = clock()
-            elif line.holder is self:
+            elif line.holder is self and all(self.number < other.number for other in line.waiting[:1]):
                 line.rushes_until = clock() + RUSH_SECONDS
         self._leave()
 

@@ -105,7 +105,8 @@ impl<'a> Rivalry<'a> {
         (self.fastest, self.losses) = (run, self.losses + 1);
         let youth = AGING_TIME.saturating_sub(age).div_duration_f64(AGING_TIME);
         let longest = LONGEST_BACKOFF.min(run * MAX_BACKOFF_RUNS.min(4_u32.saturating_pow(self.losses) / 2));
-        (run + longest.mul_f64(youth)).mul_f64(rand::random())
+        // A call may pause in its turn, so one slow run must not hold its line up for as long again.
+        (run.min(LONGEST_BACKOFF) + longest.mul_f64(youth)).mul_f64(rand::random())
     }
 
     async fn pause(&self, length: Duration) -> bool {
@@ -121,4 +122,17 @@ impl<'a> Rivalry<'a> {
 fn without_bounds(subject: &Subject) -> Option<Subject> {
     let Subject::Range(range) = subject else { return None };
     Some(Subject::Range(RangeJson { from: None, to: None, ..range.clone() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_run_has_a_short_backoff() {
+        let lines = Lines::default();
+        let mut rivalry = Rivalry::new(&lines, Instant::now());
+        tokio::time::advance(1000 * LONGEST_BACKOFF).await;
+        assert!((0..40).all(|_| rivalry.back_off(Duration::ZERO) <= 2 * LONGEST_BACKOFF));
+    }
 }
