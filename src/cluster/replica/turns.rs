@@ -8,11 +8,14 @@
 //! - A *rival* is another tenant whose requests follow each other. Beside rivals, the window is what the
 //!   most modest rival asks for, so each round of the shard has equal work for both. The window is at least
 //!   a part of an idle round, in which the rival would wait anyway.
+//! - A read needs no sync, so it would use the window several times within one round of a rival's writes.
+//!   Reads therefore rest until that round is over.
 //! - A request cannot be divided. Work that has kept another caller waiting is therefore followed by a rest
 //!   of the same cost.
 //!
 //! For example, A sends 1,000 puts at once, and B keeps 16 under way. On loopback, both then have 16 under
-//! way. With 20 ms between the nodes, A has 50, which are done while B's puts travel.
+//! way. With 20 ms between the nodes, A has 50, which are done while B's puts travel. A get costs half as
+//! much as a put, so A would get twice as many answers as B if it sent gets.
 
 use std::{
     collections::BTreeMap,
@@ -46,7 +49,7 @@ const MAX_TURN_REST: Duration = Duration::from_secs(2);
 /// The work from which a write is heavy, and the number of such ranges that are remembered for a tenant.
 const HEAVY_WORK: Duration = Duration::from_millis(5);
 const HEAVY_RANGES: usize = 32;
-/// The interval at which a waiting request looks whether its rivals have left, or its rest is over.
+/// The interval at which a waiting request looks whether its rivals have left.
 const TURN_LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A tenant has a queue and a window for each, so that its own lists keep no renewal of a lease waiting.
@@ -112,6 +115,8 @@ struct Tenant {
     demand: Duration,
     present_until: Instant,
     is_rival: bool,
+    /// The time that its last request has taken.
+    last_round: Duration,
     heavy_ranges: Vec<u64>,
 }
 
@@ -138,6 +143,7 @@ impl Tenant {
             demand: Duration::ZERO,
             present_until: now,
             is_rival: false,
+            last_round: Duration::ZERO,
             heavy_ranges: Vec::new(),
         }
     }
@@ -167,6 +173,8 @@ pub(super) struct Turn<'t> {
     claim: Claim,
     /// What it has taken of the window, once it runs.
     taken: Option<Duration>,
+    /// The least rest that follows it.
+    least_rest: Duration,
     began: Instant,
     began_idle: bool,
     /// Whether it has waited for a majority, so that its time is that of a round.
@@ -208,19 +216,20 @@ impl Turns {
             name,
             claim,
             taken: None,
+            least_rest: Duration::ZERO,
             began,
             began_idle: false,
             has_round: true,
             work: None,
         };
         let queue = &queues[claim.lane as usize];
-        if queue.head.try_lock().is_ok() && turn.begin() {
+        if queue.head.try_lock().is_ok() && turn.begin().is_ok() {
             return Ok(turn);
         }
         let wait = async {
             let _head = queue.head.lock().await;
-            while !turn.begin() {
-                let _ = timeout(TURN_LOOK_INTERVAL, queue.freed.notified()).await;
+            while let Err(pause) = turn.begin() {
+                let _ = timeout(pause, queue.freed.notified()).await;
             }
         };
         match Box::pin(timeout_at(deadline - (deadline - began) / 4, wait)).await {
@@ -231,27 +240,35 @@ impl Turns {
 }
 
 impl Turn<'_> {
-    /// Begins the request if the rule allows that.
-    fn begin(&mut self) -> bool {
+    /// Begins the request if the rule allows that, or else returns how soon to try again.
+    fn begin(&mut self) -> Result<(), Duration> {
         let (mut state, now) = (self.turns.state.lock(), Instant::now());
         let round = state.idle_rounds[usize::from(self.claim.lane != Lane::Read)]
             .or(state.idle_rounds[1])
             .unwrap_or_default();
         let least = (round / IDLE_ROUND_DIVISOR).clamp(LEAST_WINDOW, LONE_WINDOW);
-        let modest = state.others(&self.name, now).filter(|it| it.is_rival).map(|it| it.demand).min();
-        let window = modest.map_or(LONE_WINDOW, |demand| demand.clamp(least, LONE_WINDOW));
-        let Some(tenant) = state.tenants.get_mut(&self.name) else { return true };
+        let modest = state.others(&self.name, now).filter(|it| it.is_rival).min_by_key(|it| it.demand);
+        let window = modest.map_or(LONE_WINDOW, |it| it.demand.clamp(least, LONE_WINDOW));
+        let rival_round = modest.map_or(Duration::ZERO, |it| it.last_round);
+        let Some(tenant) = state.tenants.get_mut(&self.name) else { return Ok(()) };
         let account = &mut tenant.lanes[self.claim.lane as usize];
         let cost = self.claim.cost + account.expected;
-        if now + window < account.rests_until
-            || (!account.running.is_zero() && account.running + cost > window)
-        {
-            return false;
+        if now + window < account.rests_until {
+            return Err((account.rests_until - (now + window)).min(TURN_LOOK_INTERVAL));
+        }
+        if !account.running.is_zero() && account.running + cost > window {
+            return Err(TURN_LOOK_INTERVAL);
+        }
+        if self.claim.lane == Lane::Read {
+            // The rests of a whole window add up to the round. A slow rival leaves the reads the same part of
+            // its round as an idle shard does.
+            self.least_rest =
+                cost.mul_f64(rival_round.div_duration_f64(window)).min(cost * IDLE_ROUND_DIVISOR);
         }
         account.running += cost;
         (self.taken, self.began, self.began_idle) = (Some(cost), now, state.running == 0);
         state.running += 1;
-        true
+        Ok(())
     }
 
     /// Ends the turn of a request that has been carried out, with this much work at the shard.
@@ -288,6 +305,7 @@ impl Drop for Turn<'_> {
         let account = &mut tenant.lanes[self.claim.lane as usize];
         account.running -= self.taken.unwrap_or_default();
         if let Some(work) = self.work {
+            tenant.last_round = took;
             if self.claim.lane.writes_unknown_work() {
                 account.expected = work.max(account.expected / 2);
             }
@@ -297,7 +315,8 @@ impl Drop for Turn<'_> {
                 tenant.heavy_ranges.truncate(HEAVY_RANGES);
             }
             if was_in_the_way {
-                account.rests_until = (account.rests_until.max(now) + work).min(now + MAX_TURN_REST);
+                let rest = work.max(self.least_rest);
+                account.rests_until = (account.rests_until.max(now) + rest).min(now + MAX_TURN_REST);
             }
         }
         tenant.queues[self.claim.lane as usize].freed.notify_one();
@@ -334,6 +353,29 @@ mod tests {
             drop(rival);
             advance(PRESENCE[1]).await;
             assert_eq!(flood(), 1_000);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn quick_reads_do_as_much_work_as_the_writes_of_a_rival() {
+        // The rival has 16 writes in each round. A round of 40 ms leaves the reads a quarter of the time.
+        for (round_ms, reads_per_round) in [(4, 16), (40, 100)] {
+            let (turns, mut reads) = (Turns::default(), 0);
+            for round in 0..12 {
+                let writes = take(&turns, "b", Lane::Write, 16);
+                for _ in 0..round_ms {
+                    while let Some(read) = take(&turns, "a", Lane::Read, 1).pop() {
+                        read.finish(Duration::from_micros(10));
+                        reads += usize::from(round >= 2);
+                    }
+                    advance(Duration::from_millis(1)).await;
+                }
+                writes.into_iter().for_each(|write| write.finish(Duration::ZERO));
+            }
+            assert!(
+                (reads / 10).abs_diff(reads_per_round) <= 1,
+                "{reads} reads in ten rounds of {round_ms} ms"
+            );
         }
     }
 
