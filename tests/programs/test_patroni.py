@@ -6,6 +6,7 @@ import itertools
 import json
 import os
 import signal
+import socket
 import subprocess
 import threading
 import time
@@ -220,14 +221,21 @@ class PatroniOnEtcd(PatroniTest):
 
         return b"".join(base64.b64decode(it["value"]) for it in self.until(f"{key} is read", read).get("kvs", []))
 
-    def cut_off(self, lonely):
-        """Drops all packets between a node and the others. Clients still reach it."""
+    def cut_off(self, lonely, verdict="drop"):
+        """Stops all packets between a node and the others. Clients still reach it."""
         pairs = [pair for pair in itertools.permutations(self.cluster.nodes, 2) if lonely in pair]
         marks = "".join(f"meta skgid {one.group} tcp dport {other.port} ct mark set 1;" for one, other in pairs)
         chain = f"chain out {{ type filter hook output priority 0; {marks} }}"
-        chain += "\nchain in { type filter hook input priority 0; ct mark 1 drop; }"
+        chain += f"\nchain in {{ type filter hook input priority 0; meta l4proto tcp ct mark 1 {verdict}; }}"
         subprocess.run(["nft", "-f", "-"], input=f"table ip cut {{\n{chain}\n}}", text=True, check=True)
         self.until("the node is unhealthy", lambda: lonely.ask("GET", "/health")[0] == 503)
+        self.until("the node sends gRPC clients away", lambda: self.refuses_grpc(lonely))
+
+    @staticmethod
+    def refuses_grpc(node):
+        with socket.create_connection(("127.0.0.1", node.port), timeout=60) as connection:
+            connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+            return connection.recv(1) == b""
 
     def reconnect(self):
         subprocess.run(["nft", "delete", "table", "ip", "cut"], check=True)
@@ -235,9 +243,9 @@ class PatroniOnEtcd(PatroniTest):
 
     def test_there_is_one_primary_while_nodes_are_cut_off(self):
         self.start_members()
-        for node in self.cluster.nodes:
-            with self.subTest("one node is cut off"), self.no_failover():
-                self.cut_off(node)
+        for node, verdict in zip(self.cluster.nodes, ["drop", "reject", "drop"], strict=True):
+            with self.subTest("one node is cut off", verdict=verdict), self.no_failover():
+                self.cut_off(node, verdict)
                 time.sleep(TTL_SECONDS)
                 self.reconnect()
         with self.subTest("the primary dies with a node"):
