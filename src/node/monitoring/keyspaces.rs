@@ -103,8 +103,8 @@ fn needs_compaction(node: &Node, shard: GroupId, status: &Status) -> Option<Find
     } else {
         return None;
     };
-    let retention =
-        format_duration_ms(ballast.retention_ms.map_or(3_600_000, |ms| ms.div_ceil(2_000) * 1_000));
+    let halved_ms = ballast.retention_ms.map_or(u64::MAX, |ms| ms.div_ceil(2_000) * 1_000);
+    let retention = format_duration_ms(halved_ms.min(upkeep::AWAITED_RETENTION_MS));
     let remedy = format!(
         "etcdctl compact {revision} frees the space at once; to keep only {retention} of history from now \
          on, run `quoring keyspace update {name} --auto-compaction {retention}`"

@@ -390,4 +390,6 @@ fn only_replaced_keys_count_as_history() {
     assert!(matches!(replaced(&lone), Some(1_800..2_200)), "{:?}", replaced(&lone));
     lone.write(Change::Retain(Some(60_000)));
     assert_eq!(replaced(&lone), None);
+    lone.write(Change::Retain(Some(30 * 24 * 3_600_000)));
+    assert!(matches!(replaced(&lone), Some(1_800..2_200)), "a long retention is no remedy");
 }

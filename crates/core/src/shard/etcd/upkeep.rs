@@ -19,6 +19,9 @@ use crate::shard::{
 const HISTORY_SAMPLES: Revision = 32;
 const SAMPLE_CHANGES: usize = 64;
 
+/// The longest retention whose effect is awaited. Under a longer one, a keyspace could fill up unnoticed.
+pub const AWAITED_RETENTION_MS: u64 = 3_600_000;
+
 /// Reads a keyspace, if the shard has it.
 fn inspect<T>(
     view: &dyn View,
@@ -70,8 +73,8 @@ pub struct Ballast {
 pub fn ballast(view: &dyn View, shard: AnyShard, name: &str) -> Result<Option<Ballast>, Fatal> {
     inspect(view, shard, name, |draft| {
         let (head, retention) = (&draft.head, draft.retention()?);
-        let is_remedied =
-            retention.as_ref().map_or(head.sweep_at.is_some(), |it| !it.is_in_effect(draft.now));
+        let awaited = retention.as_ref().filter(|it| it.keep_ms <= AWAITED_RETENTION_MS);
+        let is_remedied = awaited.map_or(head.sweep_at.is_some(), |it| !it.is_in_effect(draft.now));
         if is_remedied || head.compacted == head.revision {
             return Ok(None);
         }
