@@ -195,7 +195,7 @@ pub(crate) fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, 
     let mut owners = RowWriters::new(seed, plan.owners, plan.off_ms);
     let mut transactions = Transactions::new(seed, transactions::TABLE, plan.transactions);
     let mut watches = Watches::new(seed, plan.watches);
-    let mut keyspaces = plan.has_keyspaces.then(|| Keyspaces::new(seed));
+    let mut keyspaces = plan.has_keyspaces.then(|| Keyspaces::with_retention(seed, plan.off_ms));
     let mut duplicates = plan.has_duplicates.then(|| Duplicates::new(seed));
     let mut faults = Faults::new(seed, plan.faults.clone());
     let mut verifier = plan.verifies.then(Verifier::default);

@@ -25,7 +25,7 @@ pub(super) fn span(rng: &mut StdRng) -> Span {
 }
 
 /// No two puts have the same value, so a value in the history names its request.
-fn put(rng: &mut StdRng, key: String, lease: LeaseId) -> Op {
+pub(super) fn put(rng: &mut StdRng, key: String, lease: LeaseId) -> Op {
     let mut put = Put::default();
     (put.key, put.value) = (key.into(), format!("{:x}", rng.random::<u64>()).into());
     (put.lease, put.wants_previous) = (lease, true);

@@ -3,9 +3,10 @@
 mod clients;
 mod journal;
 mod judge;
+mod retention;
 mod streams;
 
-use futures_util::future::{join_all, join3};
+use futures_util::future::{OptionFuture, join, join_all, join3};
 use quoring_api::error::Error;
 use quoring_core::shard::etcd::{Question, Revision};
 use rand::{RngExt as _, rngs::StdRng};
@@ -26,7 +27,7 @@ use crate::{
 pub(crate) const RAISED: &str = "raised keyspaces";
 
 /// The cases without which a run has shown little.
-pub(crate) const USUAL_CASES: [&str; 17] = [
+pub(crate) const USUAL_CASES: [&str; 18] = [
     "exports",
     "acknowledged writes",
     "conflicts",
@@ -34,6 +35,7 @@ pub(crate) const USUAL_CASES: [&str; 17] = [
     "reads of the past",
     "fetched values",
     "compactions",
+    "automatic compactions",
     "compacted reads",
     "swept values",
     "renewals",
@@ -71,10 +73,23 @@ pub(crate) struct Keyspaces(Script<Cases>);
 impl Keyspaces {
     /// Creates the clients, in a cluster in which no others use their keyspaces.
     pub(crate) fn new(seed: u64) -> Self {
+        Self::start(seed, None)
+    }
+
+    /// Adds a keyspace that compacts by itself. A recovery would compact that keyspace early, so the run must
+    /// have none. `off_ms` is the largest difference between the times of two leaders.
+    pub(crate) fn with_retention(seed: u64, off_ms: u64) -> Self {
+        Self::start(seed, Some(off_ms))
+    }
+
+    fn start(seed: u64, off_ms: Option<u64>) -> Self {
         Self(Script::new(rng(seed, "keyspaces", 0), async move |caller| {
             let tenants = ["blue", "green"].map(|name| Tenant { caller, name, journal: Default::default() });
+            let aging = off_ms.map(|off_ms| retention::play(caller, off_ms, rng(seed, "retention", 0)));
+            let playing = join_all(tenants.iter().map(|tenant| play(tenant, seed)));
+            let (played, aged) = join(playing, OptionFuture::from(aging)).await;
             let mut all = Cases::new();
-            for cases in join_all(tenants.iter().map(|tenant| play(tenant, seed))).await {
+            for cases in played.into_iter().chain(aged) {
                 cases?.into_iter().for_each(|(case, count)| *all.entry(case).or_default() += count);
             }
             Ok(all)
