@@ -81,3 +81,11 @@ fn a_file_of_three_levels_is_read_whole_or_not_at_all() {
     assert!(matches!(read(&file), Err(Error::Damaged(_))));
     assert!(matches!([read(b""), read(&[b'x'; 8_192])], [Err(Error::Foreign), Err(Error::Foreign)]));
 }
+
+#[test]
+fn the_last_change_of_a_file_has_its_revision() {
+    let mut database = super::pages::Database::open(Cursor::new(write(&entries(&[1, 2])))).unwrap();
+    let mut changes = database.bucket("key").unwrap();
+    let (place, _) = std::iter::from_fn(|| database.next(&mut changes).unwrap()).last().unwrap();
+    assert!(place.starts_with(&1_000_i64.to_be_bytes()) && place.ends_with(b"t"), "{place:?}");
+}

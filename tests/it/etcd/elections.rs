@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use quoring_etcd::{internal::*, *};
 
 use super::{client::*, site::*};
+use crate::harness::{Cluster, Spec};
 
 const LOCK: &str = "/v3lockpb.Lock/Lock";
 const UNLOCK: &str = "/v3lockpb.Lock/Unlock";
@@ -58,6 +59,31 @@ async fn a_waiter_that_leaves_loses_its_key_unless_it_has_repeated_its_call() {
         Err(Status { code: 2, message: "mutex: session is expired".into() })
     );
     assert_eq!(repeat.next::<LockResponse>().await.unwrap().key, format!("x/{:x}", leases[1]));
+}
+
+#[tokio::test]
+async fn a_call_that_was_given_up_at_a_stalled_node_leaves_its_repeat_waiting() {
+    let cluster = Cluster::start("etcd-dead-lock-call", Spec { shards: 1, ..Spec::one() }).await;
+    let (stalled, leader) =
+        (Etcd::plain(cluster.nodes[0].port).await, Etcd::plain(cluster.nodes[1].port).await);
+    let lease = until_ok(async || stalled.grant(3_600).await).await;
+    let holder: LockResponse =
+        leader.call(LOCK, &request(leader.grant(3_600).await.unwrap(), "")).await.unwrap();
+    let mut keys = leader.watch(watch_of("x/", 0)).await.unwrap();
+    cluster.nodes[0].pause();
+    let given_up = begin(&stalled, LOCK, &request(lease, "")).await;
+    let mut repeat = begin(&leader, LOCK, &request(lease, "")).await;
+    let waiter = keys.events(1).await.remove(0).kv.unwrap();
+    drop(given_up);
+    // The reset leaves the client during this write.
+    leader.put("other", "").await.unwrap();
+    cluster.nodes[0].resume();
+    for _ in 0..20 {
+        until_ok(async || stalled.put("other", "").await).await;
+        assert_eq!(leader.get(&format!("x/{lease:x}")).await.unwrap().as_ref(), Some(&waiter));
+    }
+    leader.call::<()>(UNLOCK, &NameRequest { name: holder.key }).await.unwrap();
+    assert_eq!(repeat.next::<LockResponse>().await.unwrap().key, waiter.key);
 }
 
 #[tokio::test]
