@@ -236,8 +236,12 @@ fn base(
     further: &str,
 ) -> Result<rocksdb::Options, StoreError> {
     // By default RocksDB resumes after a background error as if it had not happened.
+    let errors = "max_bgerror_resume_count=0";
+    // By default the blocks of a deleted file stay in the cache until it is full, so a bulk write would fill
+    // gigabytes with blocks that nobody can read. A lower number gives up on a file with few cached blocks.
+    let deleted_files = "uncache_aggressiveness=1000";
     let mut opts = rocksdb::Options::default()
-        .get_options_from_string(format!("max_bgerror_resume_count=0;{further}"))
+        .get_options_from_string(format!("{errors};{deleted_files};{further}"))
         .map_err(StoreError::engine("set options"))?;
     if let Some(env) = env {
         opts.set_env(env);

@@ -86,6 +86,32 @@ async fn what_a_view_has_kept_is_freed_after_its_end() {
 }
 
 #[tokio::test]
+async fn the_blocks_of_a_deleted_file_leave_the_cache() {
+    const CELLS: u32 = 40_000;
+    let dir = TempDir::new().unwrap();
+    let mut group = Group::open(&dir);
+    let put = |n| {
+        let mut value = vec![0; 500];
+        rand::rng().fill_bytes(&mut value);
+        Do::Put(key(n), value)
+    };
+    group.apply((0..CELLS).map(put)).await;
+    group.store.flush().unwrap();
+    let view = group.store.reader(1).view().unwrap();
+    assert!((0..CELLS).all(|n| view.get(&key(n)).unwrap().is_some()));
+    drop(view);
+    let full = group.store.stats().block_cache_bytes;
+    assert!(full > u64::from(CELLS) * 500, "{full}");
+    group.apply((0..CELLS).map(|n| Do::Delete(key(n)))).await;
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while group.store.stats().block_cache_bytes > full / 4 {
+        assert!(Instant::now() < deadline, "the blocks stay");
+        group.store.collect_garbage().unwrap();
+        std::thread::yield_now();
+    }
+}
+
+#[tokio::test]
 async fn scattered_deletions_are_judged_by_a_sample() {
     // Of every `period` cells, the first `dead` are deleted.
     for (dead, period, is_worth_it) in [(1, 2, true), (4, 40, false)] {
