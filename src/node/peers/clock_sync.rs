@@ -51,7 +51,6 @@ struct Polls {
 pub(in crate::node) async fn run(node: Arc<Node>) {
     let (polls, news) = (Arc::<Mutex<Polls>>::default(), Arc::new(Notify::new()));
     let mut handed_over: Option<Instant> = None;
-    let mut silenced = reach::Silenced::default();
     let (mut confirmed, mut ticked) = (BTreeMap::<GroupId, Instant>::new(), Instant::now());
     while !node.is_stopping() {
         let groups = node.host.all();
@@ -59,7 +58,7 @@ pub(in crate::node) async fn run(node: Arc<Node>) {
         let map = node.router.map();
         let peers = peers(&node, &groups, map.as_deref());
         node.contacts.lock().tick(&peers, Instant::now());
-        reach::update(&node, map.as_deref(), &mut silenced);
+        reach::update(&node, map.as_deref());
         for peer in peers {
             poll(&node, peer, &polls, &news);
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quoring_etcd::internal::HealthCheckResponse;
+use quoring_etcd::{RangeRequest, internal::HealthCheckResponse};
 use tokio::{net::TcpStream, time::interval};
 
 use super::{client::*, site::revisions};
@@ -37,6 +37,25 @@ async fn a_node_that_hears_nobody_fails_its_checks_and_sends_grpc_clients_away()
     assert_eq!(etcd.get("k").await.unwrap_err().code, BROKEN);
     cluster.nodes[1..].iter().for_each(|node| node.resume());
     until_health(200, 1).await;
+}
+
+#[tokio::test]
+async fn a_node_whose_peers_hang_and_then_die_serves_serializable_reads_again() {
+    let cluster = Cluster::start("etcd-hung-peers", Spec { shards: 1, ..Spec::both_roles() }).await;
+    let node = cluster.nodes[0].http();
+    let read = async || {
+        let request = RangeRequest { serializable: true, ..under("") };
+        Etcd::plain(node.port).await.range(request).await.map_err(|status| format!("{status:?}"))
+    };
+    until_ok(async || Etcd::plain(node.port).await.put("k", "").await).await;
+    cluster.nodes[1..].iter().for_each(|node| node.pause());
+    eventually("the node is cut off", HEAL, async || {
+        let answer = node.get("/health").await.json().to_string();
+        if answer.contains("cut off") { Ok(()) } else { Err(answer) }
+    })
+    .await;
+    cluster.nodes[1..].iter().for_each(|node| node.kill());
+    eventually("the node reads its replica", HEAL, read).await;
 }
 
 #[tokio::test]

@@ -95,6 +95,8 @@ pub struct Conn {
     go_away_arrived: Notify,
     /// The other side will send no more calls.
     go_away_acked: AtomicBool,
+    /// This side has closed the connection, because the other side went silent.
+    went_silent: AtomicBool,
     closed: watch::Sender<bool>,
 }
 
@@ -133,6 +135,11 @@ impl Conn {
     /// Returns whether the connection is closed.
     pub fn is_closed(&self) -> bool {
         *self.closed.borrow()
+    }
+
+    /// Returns whether the connection was closed for its silence, and not by the other side.
+    pub(super) fn went_silent(&self) -> bool {
+        self.went_silent.load(Ordering::Relaxed)
     }
 
     /// Waits until the connection is closed.

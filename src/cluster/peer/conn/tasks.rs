@@ -92,6 +92,7 @@ impl Conn {
             received_go_away: AtomicBool::new(false),
             go_away_arrived: Notify::new(),
             go_away_acked: AtomicBool::new(false),
+            went_silent: AtomicBool::new(false),
             closed: watch::Sender::new(false),
         });
         // When one of these tasks ends, it ends the others.
@@ -261,6 +262,7 @@ async fn keep_alive(conn: Arc<Conn>) -> io::Result<()> {
             conn.unresponsive_at.store(now.1 + 1, Ordering::Relaxed);
         }
         if anywhere >= checks(CLOSE_AFTER) || here >= checks(CLOSE_ALONE_AFTER) {
+            conn.went_silent.store(true, Ordering::Relaxed);
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the peer went silent"));
         }
     }

@@ -65,6 +65,18 @@ pub(super) enum ConnectError {
     Refused { addr: String, reason: String },
 }
 
+impl ConnectError {
+    /// Returns whether the other machine had accepted the connection.
+    fn was_accepted(&self) -> bool {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        match self {
+            Self::UnknownNode(_) => false,
+            Self::Io { source, .. } => matches!(source.kind(), BrokenPipe | ConnectionReset | UnexpectedEof),
+            _ => true,
+        }
+    }
+}
+
 fn describe(error: &io::Error) -> String {
     tls::explain(error).map_or_else(|| error.to_string(), |why| format!("{TLS_FAILED}: {why}"))
 }
@@ -89,6 +101,11 @@ impl Links {
             && let Some(omitted) = self.slot(&to, class).failures.pass()
         {
             tracing::info!(%to, %error, omitted, "cannot connect to a peer");
+        }
+        if let Peer::Node(node) = to
+            && error.was_accepted()
+        {
+            self.silenced.lock().remove(&node);
         }
         if let Peer::Node(node) = to
             && let ConnectError::Io { source, addr } = &error
@@ -419,6 +436,7 @@ impl Links {
     fn register(self: &Arc<Self>, peer: Peer, class: ConnectionClass, conn: &Arc<Conn>) {
         if let Some(node) = conn.peer().node {
             self.down.lock().remove(&node);
+            self.silenced.lock().remove(&node);
         }
         *self.slot(&peer, class).current.lock() = Some(conn.clone());
         self.close_late(conn);
@@ -445,6 +463,9 @@ async fn finish_handshake(handshake: impl Future<Output = Result<(), HandshakeEr
 /// its listener, which accepts new ones meanwhile.
 async fn probe_when_closed(links: Arc<Links>, node: NodeId, class: ConnectionClass, conn: Arc<Conn>) {
     conn.wait_closed().await;
+    if conn.went_silent() {
+        links.silenced.lock().insert(node);
+    }
     for _ in 0..PROBES {
         let deadline = Instant::now() + CONNECT_TIMEOUT;
         if links.connection(&Peer::Node(node), class, deadline).await.is_ok() || links.is_down(node) {

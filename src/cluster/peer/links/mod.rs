@@ -84,6 +84,8 @@ pub struct Links {
     /// Connections that other nodes have made, or that only finish their calls; calls may come on any.
     accepted: Mutex<Vec<Weak<Conn>>>,
     down: Mutex<BTreeSet<NodeId>>,
+    /// The nodes whose connection went silent, and whose machine has accepted no connection since.
+    silenced: Mutex<BTreeSet<NodeId>>,
     /// The address that each node has named in its last call here, and the connection of that call.
     announced: Mutex<BTreeMap<NodeId, (String, Weak<Conn>)>>,
     down_reports: mpsc::Sender<NodeId>,
@@ -152,6 +154,7 @@ impl Links {
             slots: Mutex::default(),
             accepted: Mutex::default(),
             down: Mutex::default(),
+            silenced: Mutex::default(),
             announced: Mutex::default(),
             down_reports,
             closed: AtomicBool::new(false),
@@ -286,6 +289,17 @@ impl Links {
     /// refused, and none has been made since. Says nothing about a silent network.
     pub fn is_down(&self, node: NodeId) -> bool {
         self.down.lock().contains(&node)
+    }
+
+    /// Works as [`Self::is_down`], but returns false for a node that may still run behind a firewall.
+    ///
+    /// A firewall that rejects packets refuses new connections, as a machine does whose process has ended.
+    /// But a process that ends closes its connections at once, whereas the firewall only silences them. A
+    /// process that hangs before its end is silent too, but its machine accepts connections meanwhile.
+    pub(crate) fn has_ended(&self, node: NodeId) -> bool {
+        self.is_down(node)
+            && !self.is_connected(node, ConnectionClass::Control)
+            && !self.silenced.lock().contains(&node)
     }
 
     /// Returns whether there is a connection of this class to a node now.
