@@ -10,6 +10,7 @@ use quoring_core::{
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::turns::{Claim, LONE_WINDOW, Lane, REQUEST_COST};
+use crate::cluster::rpc::shard::Consistency;
 
 /// The cost of each further key of a write.
 const KEY_COST: Duration = Duration::from_micros(40);
@@ -51,8 +52,9 @@ fn keys_of(txn: &Txn) -> u32 {
     of_branch(&txn.success).max(of_branch(&txn.failure)).max(txn.compare.len() as u32)
 }
 
-pub(super) fn of_read() -> Claim {
-    Claim { cost: REQUEST_COST / 2, ..Claim::of(Lane::Read) }
+pub(super) fn of_read(consistency: Consistency) -> Claim {
+    let lane = if consistency == Consistency::Stale { Lane::LocalRead } else { Lane::Read };
+    Claim { cost: REQUEST_COST / 2, ..Claim::of(lane) }
 }
 
 /// Returns the turn of a long read. A lone tenant scans on all CPUs.

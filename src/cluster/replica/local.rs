@@ -278,7 +278,8 @@ pub(crate) async fn answer(
     if let Added(AddedQuery::Etcd(read)) = query
         && !is_wait
     {
-        let mut turn = group.holds().turns.take(&read.keyspace, costs::of_read(), deadline).await?;
+        let mut turn =
+            group.holds().turns.take(&read.keyspace, costs::of_read(consistency), deadline).await?;
         // A follower's read brings its vote along, and may need no further one.
         turn.has_round = consistency == Consistency::Linearizable && confirmation.is_none();
         tenant = Some((read, turn));

@@ -9,9 +9,11 @@
 //!   most modest rival asks for, so each round of the shard has equal work for both. The window is at least
 //!   a part of an idle round, in which the rival would wait anyway.
 //! - A read needs no sync, so it would use the window several times within one round of a rival's writes.
-//!   Reads therefore rest until that round is over.
+//!   The reads of one window are therefore spread over that round.
 //! - A request cannot be divided. Work that has kept another caller waiting is therefore followed by a rest
 //!   of the same cost.
+//! - A scan has a thread of its own, so other requests do not queue behind it. A scan therefore gives way
+//!   only to a tenant that is *pressed*: one that waits for the shard for a third of its time or more.
 //!
 //! For example, A sends 1,000 puts at once, and B keeps 16 under way. On loopback, both then have 16 under
 //! way. With 20 ms between the nodes, A has 50, which are done while B's puts travel. A get costs half as
@@ -56,6 +58,8 @@ const TURN_LOOK_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lane {
     Read,
+    /// A serializable read. It must not wait behind reads that wait for a majority.
+    LocalRead,
     Write,
     /// A write whose size does not bound its work.
     WideWrite,
@@ -115,6 +119,9 @@ struct Tenant {
     demand: Duration,
     present_until: Instant,
     is_rival: bool,
+    /// A request before this time shows that it is pressed.
+    pressed_until: Instant,
+    is_pressed: bool,
     /// The time that its last request has taken.
     last_round: Duration,
     heavy_ranges: Vec<u64>,
@@ -143,6 +150,8 @@ impl Tenant {
             demand: Duration::ZERO,
             present_until: now,
             is_rival: false,
+            pressed_until: now,
+            is_pressed: false,
             last_round: Duration::ZERO,
             heavy_ranges: Vec::new(),
         }
@@ -158,11 +167,13 @@ impl Tenant {
 }
 
 impl State {
-    fn others(&self, name: &str, now: Instant) -> impl Iterator<Item = &Tenant> {
+    /// Returns the tenants that a request of this tenant and lane can keep waiting.
+    fn others(&self, name: &str, lane: Lane, now: Instant) -> impl Iterator<Item = &Tenant> {
         self.tenants
             .iter()
             .filter(move |(other, it)| ***other != *name && it.is_present(now))
             .map(|(_, it)| it)
+            .filter(move |it| lane != Lane::Scan || it.is_pressed)
     }
 }
 
@@ -173,8 +184,8 @@ pub(super) struct Turn<'t> {
     claim: Claim,
     /// What it has taken of the window, once it runs.
     taken: Option<Duration>,
-    /// The least rest that follows it.
-    least_rest: Duration,
+    /// The part of its rest that has begun with it.
+    early_rest: Duration,
     began: Instant,
     began_idle: bool,
     /// Whether it has waited for a majority, so that its time is that of a round.
@@ -205,6 +216,7 @@ impl Turns {
                 name.into()
             });
             let tenant = tenants.entry(name.clone()).or_insert_with(|| Tenant::new(began));
+            tenant.is_pressed = !tenant.demand.is_zero() || began < tenant.pressed_until;
             (tenant.is_rival, tenant.demand) = (tenant.is_present(began), tenant.demand + claim.cost);
             if claim.lane == Lane::WideWrite && tenant.heavy_ranges.contains(&claim.ranges) {
                 claim.lane = Lane::HeavyWrite;
@@ -216,7 +228,7 @@ impl Turns {
             name,
             claim,
             taken: None,
-            least_rest: Duration::ZERO,
+            early_rest: Duration::ZERO,
             began,
             began_idle: false,
             has_round: true,
@@ -247,7 +259,10 @@ impl Turn<'_> {
             .or(state.idle_rounds[1])
             .unwrap_or_default();
         let least = (round / IDLE_ROUND_DIVISOR).clamp(LEAST_WINDOW, LONE_WINDOW);
-        let modest = state.others(&self.name, now).filter(|it| it.is_rival).min_by_key(|it| it.demand);
+        let modest = state
+            .others(&self.name, self.claim.lane, now)
+            .filter(|it| it.is_rival)
+            .min_by_key(|it| it.demand);
         let window = modest.map_or(LONE_WINDOW, |it| it.demand.clamp(least, LONE_WINDOW));
         let rival_round = modest.map_or(Duration::ZERO, |it| it.last_round);
         let Some(tenant) = state.tenants.get_mut(&self.name) else { return Ok(()) };
@@ -259,11 +274,12 @@ impl Turn<'_> {
         if !account.running.is_zero() && account.running + cost > window {
             return Err(TURN_LOOK_INTERVAL);
         }
-        if self.claim.lane == Lane::Read {
+        if matches!(self.claim.lane, Lane::Read | Lane::LocalRead) {
             // The rests of a whole window add up to the round. A slow rival leaves the reads the same part of
             // its round as an idle shard does.
-            self.least_rest =
+            self.early_rest =
                 cost.mul_f64(rival_round.div_duration_f64(window)).min(cost * IDLE_ROUND_DIVISOR);
+            account.rests_until = account.rests_until.max(now) + self.early_rest;
         }
         account.running += cost;
         (self.taken, self.began, self.began_idle) = (Some(cost), now, state.running == 0);
@@ -297,10 +313,11 @@ impl Drop for Turn<'_> {
             let most = round.map(|old| if was_alone { 2 * old.max(LEAST_WINDOW) } else { old });
             *round = Some(took.min(most.unwrap_or(took)));
         }
-        let was_in_the_way = state.others(&self.name, now).next().is_some()
+        let was_in_the_way = state.others(&self.name, self.claim.lane, now).next().is_some()
             | (self.claim.lane.writes_unknown_work() && self.turns.has_other_writes.swap(false, Relaxed));
         let Some(tenant) = state.tenants.get_mut(&self.name) else { return };
         tenant.demand -= self.claim.cost;
+        tenant.pressed_until = tenant.pressed_until.max(now + (2 * took).min(PRESENCE[1]));
         tenant.present_until = tenant.present_until.max(now + (2 * took).clamp(PRESENCE[0], PRESENCE[1]));
         let account = &mut tenant.lanes[self.claim.lane as usize];
         account.running -= self.taken.unwrap_or_default();
@@ -315,7 +332,7 @@ impl Drop for Turn<'_> {
                 tenant.heavy_ranges.truncate(HEAVY_RANGES);
             }
             if was_in_the_way {
-                let rest = work.max(self.least_rest);
+                let rest = work.saturating_sub(self.early_rest);
                 account.rests_until = (account.rests_until.max(now) + rest).min(now + MAX_TURN_REST);
             }
         }
@@ -376,6 +393,20 @@ mod tests {
                 (reads / 10).abs_diff(reads_per_round) <= 1,
                 "{reads} reads in ten rounds of {round_ms} ms"
             );
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn scans_give_way_only_to_a_tenant_that_waits_much() {
+        for (pause_ms, scans) in [(15, 100), (1, 8)] {
+            let turns = Turns::default();
+            let first = take(&turns, "b", Lane::Write, 1).remove(0);
+            advance(Duration::from_millis(2)).await;
+            first.finish(Duration::ZERO);
+            advance(Duration::from_millis(pause_ms)).await;
+            let _second = take(&turns, "b", Lane::Write, 1);
+            assert_eq!(take(&turns, "a", Lane::Scan, 100).len(), scans);
+            assert_eq!(take(&turns, "a", Lane::Write, 100).len(), 8);
         }
     }
 
