@@ -11,14 +11,14 @@ use futures_util::FutureExt as _;
 use quoring_api::ids::PinId;
 use quoring_core::{
     auth::DataRight,
-    shard::etcd::{Answer, Entry, Export, Place, Question, Record, Revision},
+    shard::etcd::{Answer, Entry, Export, Place, Question, Record, Refusal, Revision},
 };
 use quoring_etcd::internal::SnapshotResponse;
 use tokio::time::{Instant, timeout};
 
 use super::{call::Call, inbox::Inbox, message::Message, outbox::Outbox, status::Status};
 use crate::{
-    cluster::router::Consistency,
+    cluster::router::{Consistency, etcd::Failure},
     runtime::{
         etcd_file::{Plan, Writer},
         memory::budgets::SNAPSHOT_KEYS_BUDGET,
@@ -83,8 +83,10 @@ impl Exporter<'_, '_> {
             let question = Question::Export(self.id, part.clone());
             let answer =
                 keyspace.read(question, EXPORT_PART_BYTES, Consistency::Linearizable, until).boxed().await;
+            // An interrupted restore does not end by itself.
+            let is_restoring = matches!(answer, Err(Failure::Refused(Refusal::Restoring)));
             match answer.map_err(Status::from) {
-                Err(status) if status.is_passing() && Instant::now() < until => {}
+                Err(status) if status.is_passing() && !is_restoring && Instant::now() < until => {}
                 answer => return answer,
             }
             if timeout(EXPORT_PATIENCE / 100, self.outbox.sink.client_gone()).await.is_ok() {
