@@ -148,8 +148,8 @@ fn describe(kind: Kind, status: &Status) -> (String, String) {
              {compacted} to {revision}"
         ),
         format!(
-            "have its clients delete keys and compact, or give it a short automatic compaction; to raise its \
-             quota instead, run `quoring keyspace update {name} --quota {larger}`"
+            "have its clients delete keys; etcdctl compact {revision} frees their space and that of the history; to \
+             raise its quota instead, run `quoring keyspace update {name} --quota {larger}`"
         ),
     )
 }
