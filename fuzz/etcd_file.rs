@@ -17,8 +17,15 @@ use crate::fuzz::{
 pub(crate) const TARGET: Target =
     ("etcd_file", |input| codec::check(PARSERS, input), || codec::seeds(PARSERS));
 
-const PARSERS: &[Parser] =
-    &[(damaged, || vec![vec![0xff, 0xff, 1]]), (round_trip, || vec![vec![0, 1, 40, 3]])];
+const PARSERS: &[Parser] = &[
+    (damaged, || vec![vec![0xff, 0xff, 1]]),
+    (round_trip, || vec![vec![0, 1, 40, 3]]),
+    (log, || vec![b"\x0a\0\0\0\0\0\0\x86\x08\x02\x1a\x06\x18\x01\x22\x02\x22\0\0\0\0\0\0\0".to_vec()]),
+];
+
+fn log(input: &[u8]) -> bool {
+    super::wal::count(input, 0).expect("a slice is readable") > 0
+}
 
 /// Returns a key for each byte, which gives the size of its value.
 fn entries(sizes: &[u8]) -> Vec<Entry> {
@@ -79,7 +86,10 @@ fn a_file_of_three_levels_is_read_whole_or_not_at_all() {
     }
     file[100_000] ^= 1;
     assert!(matches!(read(&file), Err(Error::Damaged(_))));
-    assert!(matches!([read(b""), read(&[b'x'; 8_192])], [Err(Error::Foreign), Err(Error::Foreign)]));
+    assert!(matches!([read(b""), read(&[b'x'; 8_192])], [Err(Error::Empty), Err(Error::Foreign)]));
+    assert!(matches!(read(b"\x1f\x8b\x08"), Err(Error::Packed("gzip"))));
+    file.push(b'\n');
+    assert!(matches!(read(&file), Err(Error::Long(_))));
 }
 
 #[test]

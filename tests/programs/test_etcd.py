@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -104,8 +105,14 @@ class Etcdctl(EtcdTest):
         self.shell(f"{there} put /registry/leased again --lease {lease}")
         command = ["quoring", "keyspace", "import", "team-a", "first.etcd/member/snap/db", "--yes"]
         self.assertIn("etcd still writes", self.execute(*command, code=1))
+        earlier = (self.dir / "first.etcd/member/snap/db").read_bytes()
+        self.shell(f"{there} put /last write")
         etcd.terminate()
         etcd.wait()
+        shutil.copytree(self.dir / "first.etcd", self.dir / "crashed.etcd")
+        (self.dir / "crashed.etcd/member/snap/db").write_bytes(earlier)
+        refusal = self.execute("quoring", "keyspace", "import", "team-a", "crashed.etcd", "--yes", code=1)
+        self.assertIn("only etcd's WAL has", refusal)
         self.execute(*command)
         self.assertEqual([kv.get("lease") for kv in self.read(here)["kvs"]], [None, int(lease, 16), None])
         self.page = "etcd.md"

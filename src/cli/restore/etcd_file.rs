@@ -3,7 +3,7 @@
 use std::{
     cell::Cell,
     fs::{File, TryLockError},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use clap::Args;
@@ -24,7 +24,7 @@ use crate::{
         exit::{Failure, print_line},
         show::counted,
     },
-    runtime::etcd_file::{Error, Snapshot},
+    runtime::etcd_file::{Error, Snapshot, wal},
     tools::restore::keyspace::{Attempt, Part},
 };
 
@@ -93,12 +93,18 @@ impl Import {
     }
 
     fn check_file(&self) -> Result<Snapshot<File>, Failure> {
-        let path =
-            Some(self.file.join("member/snap/db")).filter(|path| path.exists()).unwrap_or(self.file.clone());
-        if !path.metadata().map_err(|why| self.unreadable(why))?.is_file() {
-            return Err(self.unreadable("this is neither a regular file nor a data directory of etcd"));
+        let inside = ["member/snap/db", "snap/db", "db"].map(|name| self.file.join(name));
+        let path = inside.into_iter().find(|path| path.exists()).unwrap_or(self.file.clone());
+        let is_piped =
+            || self.unreadable("the import reads its input several times, so save it to a file first");
+        match path.metadata() {
+            _ if path == Path::new("-") => return Err(is_piped()),
+            Err(why) => return Err(self.unreadable(why)),
+            Ok(it) if it.is_dir() => return Err(self.unreadable("this is no data directory of etcd")),
+            Ok(it) if !it.is_file() => return Err(is_piped()),
+            Ok(_) => {}
         }
-        let file = File::open(path).map_err(|why| self.unreadable(why))?;
+        let file = File::open(&path).map_err(|why| self.unreadable(why))?;
         if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
             return Err(
                 self.unreadable("etcd still writes this file; stop etcd, or use `etcdctl snapshot save`")
@@ -113,10 +119,8 @@ impl Import {
         let snapshot = Snapshot::open(file, &report).map_err(|why| self.unreadable(why))?;
         drop(bar);
         if !snapshot.has_checksum {
-            warn(
-                "the file has no checksum, so a damaged value goes unnoticed; after a crash of etcd, it may lack the \
-                  last writes",
-            );
+            self.check_wal(&path, snapshot.applied_index)?;
+            warn("the file has no checksum, so a damaged value goes unnoticed");
         }
         if snapshot.orphans > 0 {
             warn(&format!(
@@ -125,6 +129,25 @@ impl Import {
             ));
         }
         Ok(snapshot)
+    }
+
+    /// Refuses etcd's own database if it lacks writes of the WAL beside it.
+    fn check_wal(&self, database: &Path, applied_index: u64) -> Result<(), Failure> {
+        let remedy = "start etcd, and use `etcdctl snapshot save`";
+        let directory = database.with_file_name("../wal");
+        if !directory.is_dir() {
+            warn(&format!("after a crash of etcd, this file lacks the last writes; in that case, {remedy}"));
+            return Ok(());
+        }
+        match wal::writes_after(&directory, applied_index) {
+            Ok(0) => Ok(()),
+            Ok(writes) => Err(self.unreadable(format!(
+                "the database may lack {} that only etcd's WAL has, as after a crash; {remedy}, or accept the loss \
+                 and import a copy of member/snap/db from another directory",
+                counted(writes, "write")
+            ))),
+            Err(why) => Err(self.unreadable(format!("cannot read etcd's WAL: {why}"))),
+        }
     }
 
     async fn fill(&self, attempt: &Attempt, snapshot: &mut Snapshot<File>) -> Result<(), Failure> {

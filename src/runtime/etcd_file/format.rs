@@ -10,7 +10,7 @@
 //! ```
 //!
 //! The bucket `key` has each change under its revision, and a tombstone has a `t` behind that. The bucket
-//! `lease` has the leases, and `meta` has the compacted revision.
+//! `lease` has the leases, and `meta` has the compacted revision and the index of the last applied entry.
 
 pub(super) const MAGIC: u64 = 0xED0C_DAED;
 pub(super) const VERSION: u64 = 2;
@@ -22,6 +22,7 @@ pub(super) const REVISION_BYTES: usize = 17;
 pub(super) const BRANCH: u64 = 1;
 pub(super) const LEAF: u64 = 2;
 pub(super) const META: u64 = 4;
+pub(super) const APPLIED_KEY: &str = "consistent_index";
 pub(super) const COMPACTION_KEYS: [&str; 2] = ["finishedCompactRev", "scheduledCompactRev"];
 
 pub(super) fn fnv(bytes: &[u8]) -> u64 {

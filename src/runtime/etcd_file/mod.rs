@@ -7,6 +7,7 @@ mod format;
 pub(crate) mod fuzz;
 mod pages;
 mod read;
+pub(crate) mod wal;
 mod write;
 
 pub(crate) use self::{

@@ -12,17 +12,33 @@ use super::format::{BRANCH, CHECKSUM_BYTES, HEADER_BYTES, LEAF, MAGIC, META_BYTE
 const MAX_BOLT_DEPTH: usize = 16;
 /// The most bytes of a leaf and the branches above it.
 const MAX_BOLT_PATH_BYTES: u64 = 64 << 20;
+/// The formats in which backup jobs keep snapshots, each with the place and the bytes of its mark.
+const PACKINGS: [(&str, usize, &[u8]); 6] = [
+    ("gzip", 0, b"\x1f\x8b"),
+    ("zip", 0, b"PK\x03\x04"),
+    ("zstd", 0, b"\x28\xb5\x2f\xfd"),
+    ("xz", 0, b"\xfd7zXZ"),
+    ("bzip2", 0, b"BZh"),
+    ("tar", 257, b"ustar"),
+];
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error(transparent)]
     Io(#[from] io::Error),
+    #[error("the file is empty")]
+    Empty,
+    #[error("this is a {0} file; unpack it, and give the snapshot or the data directory in it")]
+    Packed(&'static str),
     #[error(
-        "this is no snapshot of etcd; give the unpacked file of `etcdctl snapshot save`, or member/snap/db"
+        "this is no snapshot of etcd, or it was copied as text; give the file of `etcdctl snapshot save`, or \
+         member/snap/db"
     )]
     Foreign,
     #[error("the file is cut off or damaged: its {0} bytes are not the whole database")]
     Cut(u64),
+    #[error("the file has {0} bytes, which is too long for its database; it may have been copied as text")]
+    Long(u64),
     #[error("the file is damaged: {0}")]
     Damaged(&'static str),
     #[error("a keyspace cannot take {0}")]
@@ -68,7 +84,14 @@ impl<F: Read + Seek> Database<F> {
         let mut own = Self { file, size_bytes, page_bytes: 0, pages: 0, root: Bytes::new() };
         let header = HEADER_BYTES as u64;
         if size_bytes < 2 * header || number(&own.read(header, 8)?, 0, 8)? != VERSION << 32 | MAGIC {
-            return Err(Error::Foreign);
+            let start = own.read(0, size_bytes.min(512))?;
+            let is_marked =
+                |at: usize, mark: &[u8]| start.get(at..).is_some_and(|rest| rest.starts_with(mark));
+            return Err(match PACKINGS.into_iter().find(|(_, at, mark)| is_marked(*at, mark)) {
+                Some((name, ..)) => Error::Packed(name),
+                None if start.is_empty() => Error::Empty,
+                None => Error::Foreign,
+            });
         }
         own.page_bytes = number(&own.read(header + 8, 4)?, 0, 4)?;
         require(own.page_bytes.is_power_of_two() && own.page_bytes >= 512, "its page size is impossible")?;
@@ -82,12 +105,15 @@ impl<F: Read + Seek> Database<F> {
                     (number(&meta, 48, 8)?, number(&meta, 40, 8)?, meta.slice(16..32));
             }
         }
-        if own.pages > size_bytes / own.page_bytes
-            || !matches!(size_bytes % own.page_bytes, 0 | CHECKSUM_BYTES)
-        {
-            return Err(Error::Cut(size_bytes));
+        match size_bytes % own.page_bytes {
+            _ if own.pages > size_bytes / own.page_bytes => Err(Error::Cut(size_bytes)),
+            0 | CHECKSUM_BYTES => Ok(own),
+            // etcd's own file has spare pages at its end, so a cut may lie behind the database.
+            rest if rest < CHECKSUM_BYTES || own.pages < size_bytes / own.page_bytes => {
+                Err(Error::Cut(size_bytes))
+            }
+            _ => Err(Error::Long(size_bytes)),
         }
-        Ok(own)
     }
 
     fn read(&mut self, at: u64, length: u64) -> Result<Bytes, Error> {

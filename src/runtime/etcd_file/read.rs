@@ -15,7 +15,7 @@ use quoring_etcd::{KeyValue, internal::StoredLease};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
-    format::{COMPACTION_KEYS, REVISION_BYTES},
+    format::{APPLIED_KEY, COMPACTION_KEYS, REVISION_BYTES},
     pages::{Cursor, Database, Error, require},
 };
 
@@ -30,6 +30,8 @@ pub(crate) struct Snapshot<F> {
     database: Database<F>,
     pub(crate) has_checksum: bool,
     pub(crate) revision: Revision,
+    /// The last entry of etcd's log that the file has.
+    pub(crate) applied_index: u64,
     pub(crate) keys: u64,
     /// What the keys count against a quota.
     pub(crate) size_bytes: u64,
@@ -62,6 +64,7 @@ impl<F: Read + Seek> Snapshot<F> {
             database,
             has_checksum,
             revision: 1,
+            applied_index: 0,
             keys,
             size_bytes,
             orphans,
@@ -102,6 +105,8 @@ impl<F: Read + Seek> Snapshot<F> {
         while let Some((key, value)) = self.database.next(&mut meta)? {
             if COMPACTION_KEYS.iter().any(|name| key == name) {
                 self.revision = self.revision.max(revision_of(&value)?);
+            } else if key == APPLIED_KEY {
+                self.applied_index = value.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
             }
         }
         let mut leases = self.database.bucket("lease")?;
