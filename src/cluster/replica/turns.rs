@@ -8,12 +8,13 @@
 //! - A *rival* is another tenant whose requests follow each other. Beside rivals, the window is what the
 //!   most modest rival asks for, so each round of the shard has equal work for both. The window is at least
 //!   a part of an idle round, in which the rival would wait anyway.
-//! - A read needs no sync, so it would use the window several times within one round of a rival's writes.
-//!   The reads of one window are therefore spread over that round.
+//! - A rival is *pressed* if it waits for the shard for a third of its time or more. A read needs no sync, so
+//!   it would use the window several times within one round of such a rival. The reads of one window are
+//!   therefore spread over that round.
 //! - A request cannot be divided. Work that has kept another caller waiting is therefore followed by a rest
 //!   of the same cost.
 //! - A scan has a thread of its own, so other requests do not queue behind it. A scan therefore gives way
-//!   only to a tenant that is *pressed*: one that waits for the shard for a third of its time or more.
+//!   only to a pressed rival.
 //!
 //! For example, A sends 1,000 puts at once, and B keeps 16 under way. On loopback, both then have 16 under
 //! way. With 20 ms between the nodes, A has 50, which are done while B's puts travel. A get costs half as
@@ -264,7 +265,7 @@ impl Turn<'_> {
             .filter(|it| it.is_rival)
             .min_by_key(|it| it.demand);
         let window = modest.map_or(LONE_WINDOW, |it| it.demand.clamp(least, LONE_WINDOW));
-        let rival_round = modest.map_or(Duration::ZERO, |it| it.last_round);
+        let rival_round = modest.filter(|it| it.is_pressed).map_or(Duration::ZERO, |it| it.last_round);
         let Some(tenant) = state.tenants.get_mut(&self.name) else { return Ok(()) };
         let account = &mut tenant.lanes[self.claim.lane as usize];
         let cost = self.claim.cost + account.expected;
