@@ -468,7 +468,12 @@ async fn probe_when_closed(links: Arc<Links>, node: NodeId, class: ConnectionCla
     }
     for _ in 0..PROBES {
         let deadline = Instant::now() + CONNECT_TIMEOUT;
-        if links.connection(&Peer::Node(node), class, deadline).await.is_ok() || links.is_down(node) {
+        let is_connected = links.connection(&Peer::Node(node), class, deadline).await.is_ok();
+        // That connection may have been registered before the old one was noted.
+        if is_connected {
+            links.silenced.lock().remove(&node);
+        }
+        if is_connected || links.is_down(node) {
             break;
         }
         sleep(PROBE_PAUSE).await;
