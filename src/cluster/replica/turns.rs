@@ -10,7 +10,7 @@
 //!   a part of an idle round, in which the rival would wait anyway.
 //! - A rival is *pressed* if it waits for the shard for a third of its time or more. A read needs no sync, so
 //!   it would use the window several times within one round of such a rival. The reads of one window are
-//!   therefore spread over that round.
+//!   therefore spread over that round, once the round takes twice as long as an idle one.
 //! - A request cannot be divided. Work that has kept another caller waiting is therefore followed by a rest
 //!   of the same cost.
 //! - A scan has a thread of its own, so other requests do not queue behind it. A scan therefore gives way
@@ -266,6 +266,9 @@ impl Turn<'_> {
             .min_by_key(|it| it.demand);
         let window = modest.map_or(LONE_WINDOW, |it| it.demand.clamp(least, LONE_WINDOW));
         let rival_round = modest.filter(|it| it.is_pressed).map_or(Duration::ZERO, |it| it.last_round);
+        // A round that is long because of the network or the disk shows no pressure.
+        let delay = rival_round.saturating_sub(state.idle_rounds[1].unwrap_or_default());
+        let spread = rival_round.min(2 * delay);
         let Some(tenant) = state.tenants.get_mut(&self.name) else { return Ok(()) };
         let account = &mut tenant.lanes[self.claim.lane as usize];
         let cost = self.claim.cost + account.expected;
@@ -276,10 +279,9 @@ impl Turn<'_> {
             return Err(TURN_LOOK_INTERVAL);
         }
         if matches!(self.claim.lane, Lane::Read | Lane::LocalRead) {
-            // The rests of a whole window add up to the round. A slow rival leaves the reads the same part of
-            // its round as an idle shard does.
-            self.early_rest =
-                cost.mul_f64(rival_round.div_duration_f64(window)).min(cost * IDLE_ROUND_DIVISOR);
+            // The rests of a whole window add up to the spread. A slow rival leaves the reads the same part
+            // of its round as an idle shard does.
+            self.early_rest = cost.mul_f64(spread.div_duration_f64(window)).min(cost * IDLE_ROUND_DIVISOR);
             account.rests_until = account.rests_until.max(now) + self.early_rest;
         }
         account.running += cost;
@@ -377,8 +379,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn quick_reads_do_as_much_work_as_the_writes_of_a_rival() {
         // The rival has 16 writes in each round. A round of 40 ms leaves the reads a quarter of the time.
-        for (round_ms, reads_per_round) in [(4, 16), (40, 100)] {
+        // If an idle round takes as long, only their own work limits the reads.
+        for (idle_ms, round_ms, reads_per_round) in [(1, 4, 16), (1, 40, 100), (40, 40, 4_000)] {
             let (turns, mut reads) = (Turns::default(), 0);
+            let first = take(&turns, "b", Lane::Write, 1).remove(0);
+            advance(Duration::from_millis(idle_ms)).await;
+            first.finish(Duration::ZERO);
             for round in 0..12 {
                 let writes = take(&turns, "b", Lane::Write, 16);
                 for _ in 0..round_ms {
