@@ -83,10 +83,12 @@ impl Exporter<'_, '_> {
             let question = Question::Export(self.id, part.clone());
             let answer =
                 keyspace.read(question, EXPORT_PART_BYTES, Consistency::Linearizable, until).boxed().await;
-            // An interrupted restore does not end by itself.
-            let is_restoring = matches!(answer, Err(Failure::Refused(Refusal::Restoring)));
+            // An interrupted restore does not end by itself, and etcdctl repeats `UNAVAILABLE` for ever.
+            if matches!(answer, Err(Failure::Refused(Refusal::Restoring))) {
+                return Err(Status::REFUSED.because("the keyspace's restore or import has not ended"));
+            }
             match answer.map_err(Status::from) {
-                Err(status) if status.is_passing() && !is_restoring && Instant::now() < until => {}
+                Err(status) if status.is_passing() && Instant::now() < until => {}
                 answer => return answer,
             }
             if timeout(EXPORT_PATIENCE / 100, self.outbox.sink.client_gone()).await.is_ok() {

@@ -211,6 +211,7 @@ async fn an_interrupted_restore_keeps_its_keyspace_closed_until_the_next_one() {
     first.kill().await.unwrap();
     assert_eq!(status(&cluster, "default").await["state"], "restoring");
     assert_eq!(etcd.get("k/twice").await.unwrap_err().code, UNAVAILABLE);
+    assert_eq!(etcd.call::<()>("Maintenance/Snapshot", &()).await.unwrap_err().code, FAILED_PRECONDITION);
     back_up(&cluster, "half").await;
     run(&cluster, "restore half --keyspace default").await.fails(4, &["was being restored"]);
 
