@@ -134,7 +134,7 @@ impl Import {
     /// Refuses etcd's own database if it lacks writes of the WAL beside it.
     fn check_wal(&self, database: &Path, applied_index: u64) -> Result<(), Failure> {
         let remedy = "start etcd, and use `etcdctl snapshot save`";
-        let directory = database.with_file_name("../wal");
+        let directory = database.canonicalize().map_err(|why| self.unreadable(why))?.with_file_name("../wal");
         if !directory.read_dir().is_ok_and(|mut files| files.next().is_some()) {
             warn(&format!("after a crash of etcd, this file lacks the last writes; in that case, {remedy}"));
             return Ok(());
@@ -142,8 +142,8 @@ impl Import {
         match wal::writes_after(&directory, applied_index) {
             Ok(0) => Ok(()),
             Ok(writes) => Err(self.unreadable(format!(
-                "the database may lack {} that only etcd's WAL has, as after a crash (or, in etcd 3.4, after \
-                 requests that changed nothing); {remedy}, or accept the loss and import a copy of \
+                "the database may lack {} that only etcd's WAL has, as after a crash; {remedy}, or, if \
+                 etcd's last requests changed nothing or may be lost, import a copy of \
                  member/snap/db from another directory",
                 counted(writes, "write")
             ))),
