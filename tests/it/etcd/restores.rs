@@ -5,7 +5,9 @@ use std::fs;
 use quoring_etcd::{KeyValue, PutRequest, PutResponse, RangeRequest};
 use serde_json::{Value, json};
 
-use super::client::{Etcd, OUT_OF_RANGE, Stream, UNAVAILABLE, bytes, put_of, under, until_ok, watch_of};
+use super::client::{
+    Etcd, FAILED_PRECONDITION, OUT_OF_RANGE, Stream, UNAVAILABLE, bytes, put_of, under, until_ok, watch_of,
+};
 use crate::{
     cli::terminal::Terminal,
     harness::{Cluster, Fate, HEAL, Node, Output, Proxy, Spec, decided, eventually, quoring, spawn_quoring},
