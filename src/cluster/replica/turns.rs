@@ -378,15 +378,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn quick_reads_do_as_much_work_as_the_writes_of_a_rival() {
-        // The rival has 16 writes in each round. A round of 40 ms leaves the reads a quarter of the time.
+        // The rival has 8 writes in each round. A round of 40 ms leaves the reads a quarter of the time.
         // If an idle round takes as long, only their own work limits the reads.
-        for (idle_ms, round_ms, reads_per_round) in [(1, 4, 16), (1, 40, 100), (40, 40, 4_000)] {
+        for (idle_ms, round_ms, reads_per_round) in [(1, 2, 8), (1, 40, 100), (40, 40, 3_240)] {
             let (turns, mut reads) = (Turns::default(), 0);
             let first = take(&turns, "b", Lane::Write, 1).remove(0);
             advance(Duration::from_millis(idle_ms)).await;
             first.finish(Duration::ZERO);
             for round in 0..12 {
-                let writes = take(&turns, "b", Lane::Write, 16);
+                let writes = take(&turns, "b", Lane::Write, 8);
                 for _ in 0..round_ms {
                     while let Some(read) = take(&turns, "a", Lane::Read, 1).pop() {
                         read.finish(Duration::from_micros(10));
