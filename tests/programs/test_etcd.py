@@ -111,8 +111,11 @@ class Etcdctl(EtcdTest):
         etcd.wait()
         shutil.copytree(self.dir / "first.etcd", self.dir / "crashed.etcd")
         (self.dir / "crashed.etcd/member/snap/db").write_bytes(earlier)
-        refusal = self.execute("quoring", "keyspace", "import", "team-a", "crashed.etcd", "--yes", code=1)
-        self.assertIn("only etcd's WAL has", refusal)
+        crashed = ["quoring", "keyspace", "import", "team-a", "crashed.etcd", "--yes"]
+        self.assertIn("only etcd's WAL has", self.execute(*crashed, code=1))
+        (self.dir / "crashed.etcd/member/wal").rename(self.dir / "own-disk")
+        self.assertIn("only etcd's WAL has", self.execute(*crashed, "--wal-dir", "own-disk", code=1))
+        self.assertIn("has no file", self.execute(*crashed, "--wal-dir", "crashed.etcd", code=1))
         self.execute(*command)
         self.assertEqual([kv.get("lease") for kv in self.read(here)["kvs"]], [None, int(lease, 16), None])
         self.page = "etcd.md"

@@ -34,6 +34,9 @@ pub(in crate::cli) struct Import {
     name: String,
     /// The file of etcdctl snapshot save, or the member/snap/db or data directory of a stopped etcd
     file: PathBuf,
+    /// The --wal-dir of the stopped etcd, if it had one
+    #[arg(long, value_name = "DIR")]
+    wal_dir: Option<PathBuf>,
     /// Check the file, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -131,14 +134,16 @@ impl Import {
         Ok(snapshot)
     }
 
-    /// Refuses etcd's own database if it lacks writes of the WAL beside it.
+    /// Refuses etcd's own database if it lacks writes of its WAL.
     fn check_wal(&self, database: &Path, applied_index: u64) -> Result<(), Failure> {
         let remedy = "start etcd, and use `etcdctl snapshot save`";
-        let directory = database.canonicalize().map_err(|why| self.unreadable(why))?.with_file_name("../wal");
-        if !directory.read_dir().is_ok_and(|mut files| files.next().is_some()) {
-            warn(&format!("after a crash of etcd, this file lacks the last writes; in that case, {remedy}"));
+        let Some(directory) = self.wal_dir.clone().or_else(|| wal::beside(database)) else {
+            warn(&format!(
+                "no WAL can be read beside this file, and after a crash of etcd the file lacks the last \
+                 writes; check that with --wal-dir, or {remedy}"
+            ));
             return Ok(());
-        }
+        };
         match wal::writes_after(&directory, applied_index) {
             Ok(0) => Ok(()),
             Ok(writes) => Err(self.unreadable(format!(
@@ -147,7 +152,7 @@ impl Import {
                  member/snap/db from another directory",
                 counted(writes, "write")
             ))),
-            Err(why) => Err(self.unreadable(format!("cannot read etcd's WAL: {why}"))),
+            Err(why) => Err(failed(format!("cannot read etcd's WAL in {}: {why}", directory.display()))),
         }
     }
 

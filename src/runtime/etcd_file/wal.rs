@@ -7,7 +7,8 @@
 use std::{
     fs::File,
     io::{self, BufReader, Read},
-    path::Path,
+    iter::successors,
+    path::{Path, PathBuf, absolute},
 };
 
 use bytes::Bytes;
@@ -17,6 +18,8 @@ use prost::Message;
 const MAX_WAL_RECORD_BYTES: u64 = 64 << 20;
 /// The kind of a record with an entry of Raft's log.
 const ENTRY: i64 = 2;
+/// The longest chain of symbolic links, as in Linux.
+const MAX_LINKS: usize = 40;
 
 #[derive(Message)]
 struct Record {
@@ -48,8 +51,20 @@ struct Request {
     transaction: Option<Bytes>,
 }
 
-/// Counts the writes behind an index, in the directory of a WAL.
-pub(crate) fn writes_after(directory: &Path, index: u64) -> io::Result<u64> {
+/// Returns `member/wal` for `member/snap/db`, if that directory has files of a WAL.
+///
+/// A link may lead into etcd's data directory, or out of it to another disk. The search therefore tries
+/// each name of the database, and both the written and the real parent of `snap`.
+pub(crate) fn beside(database: &Path) -> Option<PathBuf> {
+    successors(absolute(database).ok(), |name| Some(name.parent()?.join(name.read_link().ok()?)))
+        .take(1 + MAX_LINKS)
+        .filter_map(|name| name.parent().map(|snap| [snap.with_file_name("wal"), snap.join("../wal")]))
+        .flatten()
+        .find(|directory| files_in(directory).is_ok())
+}
+
+/// Returns the files of a WAL in their order, each with the index of its first entry.
+fn files_in(directory: &Path) -> io::Result<Vec<(PathBuf, u64)>> {
     let mut files = Vec::new();
     for file in directory.read_dir()? {
         let path = file?.path();
@@ -57,7 +72,16 @@ pub(crate) fn writes_after(directory: &Path, index: u64) -> io::Result<u64> {
         let first = name.and_then(|(_, first)| u64::from_str_radix(first, 16).ok());
         files.extend(first.map(|first| (path, first)));
     }
+    if files.is_empty() {
+        return Err(io::Error::new(io::ErrorKind::NotFound, "the directory has no file NUMBER-INDEX.wal"));
+    }
     files.sort_unstable();
+    Ok(files)
+}
+
+/// Counts the writes behind an index, in the directory of a WAL.
+pub(crate) fn writes_after(directory: &Path, index: u64) -> io::Result<u64> {
+    let files = files_in(directory)?;
     let needed = files.iter().rposition(|(_, first)| *first <= index).unwrap_or(0);
     files[needed..].iter().map(|(path, _)| count(BufReader::new(File::open(path)?), index)).sum()
 }
@@ -120,5 +144,39 @@ mod tests {
             std::fs::write(dir.path().join(name), frames.concat()).unwrap();
         }
         assert_eq!([0, 1, 3, 4].map(|index| writes_after(dir.path(), index).unwrap()), [3, 2, 1, 0]);
+    }
+
+    #[test]
+    fn the_wal_is_found_through_links_into_and_out_of_the_data_directory() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let at = |name: &str| dir.path().canonicalize().unwrap().join(name);
+        for name in
+            ["a/snap/db", "a/wal/0-0.wal", "b/wal/0-0.wal", "c/wal/0-0.wal", "disk/snap/db", "disk/wal/x"]
+        {
+            std::fs::create_dir_all(at(name).parent().unwrap()).unwrap();
+            File::create(at(name)).unwrap();
+        }
+        std::fs::create_dir(at("c/snap")).unwrap();
+        for (link, target) in [
+            ("into", "a/snap/db"),
+            ("folder", "a/snap"),
+            ("b/snap", "../disk/snap"),
+            ("c/snap/db", "../../disk/snap/db"),
+            ("through", "c/snap/db"),
+        ] {
+            std::os::unix::fs::symlink(target, at(link)).unwrap();
+        }
+        for (database, wal) in [
+            ("a/snap/db", Some("a/wal")),
+            ("into", Some("a/wal")),
+            ("folder/db", Some("a/wal")),
+            ("b/snap/db", Some("b/wal")),
+            ("c/snap/db", Some("c/wal")),
+            ("through", Some("c/wal")),
+            ("disk/snap/db", None),
+        ] {
+            assert_eq!(beside(&at(database)).map(|it| it.canonicalize().unwrap()), wal.map(at), "{database}");
+        }
+        assert_eq!(writes_after(&at("disk/wal"), 0).unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 }
