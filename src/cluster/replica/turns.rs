@@ -7,7 +7,8 @@
 //! - Alone, a tenant has a window that keeps the shard busy.
 //! - A *rival* is another tenant whose requests follow each other. Beside rivals, the window is what the
 //!   most modest rival asks for, so each round of the shard has equal work for both. The window is at least
-//!   a part of an idle round, in which the rival would wait anyway.
+//!   a part of an idle round, in which the rival would wait anyway. That part grows to the whole round while
+//!   no rival is delayed, and shrinks again with each delay.
 //! - A rival is *pressed* if it waits for the shard for a third of its time or more. A read needs no sync, so
 //!   it would use the window several times within one round of such a rival. The reads of one window are
 //!   therefore spread over that round, once the round takes twice as long as an idle one.
@@ -17,8 +18,8 @@
 //!   only to a pressed rival.
 //!
 //! For example, A sends 1,000 puts at once, and B keeps 16 under way. On loopback, both then have 16 under
-//! way. With 20 ms between the nodes, A has 50, which are done while B's puts travel. A get costs half as
-//! much as a put, so A would get twice as many answers as B if it sent gets.
+//! way. With 20 ms between the nodes, A has 50 to 200, which are done while B's puts travel. A get costs half
+//! as much as a put, so A would get twice as many answers as B if it sent gets.
 
 use std::{
     collections::BTreeMap,
@@ -44,6 +45,8 @@ pub(super) const LONE_WINDOW: Duration = Duration::from_millis(100);
 const LEAST_WINDOW: Duration = Duration::from_micros(800);
 /// The part of an idle round that a tenant may fill, as a divisor. Slow CPUs take several times a cost.
 const IDLE_ROUND_DIVISOR: u32 = 4;
+/// The steps in which that part grows to the whole round. Each prompt answer to the rival is one step.
+const SLACK_STEPS: u32 = 6;
 /// The time after an answer in which a tenant's next request is expected. It is twice the time that the
 /// answer took, within these bounds.
 const PRESENCE: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
@@ -125,6 +128,8 @@ struct Tenant {
     is_pressed: bool,
     /// The time that its last request has taken.
     last_round: Duration,
+    /// The steps by which the windows of other tenants have grown without delaying it.
+    slack: u32,
     heavy_ranges: Vec<u64>,
 }
 
@@ -154,6 +159,7 @@ impl Tenant {
             pressed_until: now,
             is_pressed: false,
             last_round: Duration::ZERO,
+            slack: 0,
             heavy_ranges: Vec::new(),
         }
     }
@@ -259,11 +265,10 @@ impl Turn<'_> {
         let round = state.idle_rounds[usize::from(self.claim.lane != Lane::Read)]
             .or(state.idle_rounds[1])
             .unwrap_or_default();
-        let least = (round / IDLE_ROUND_DIVISOR).clamp(LEAST_WINDOW, LONE_WINDOW);
-        let modest = state
-            .others(&self.name, self.claim.lane, now)
-            .filter(|it| it.is_rival)
-            .min_by_key(|it| it.demand);
+        let rivals = || state.others(&self.name, self.claim.lane, now).filter(|it| it.is_rival);
+        let (part, slack) = (round / IDLE_ROUND_DIVISOR, rivals().map(|it| it.slack).min().unwrap_or(0));
+        let least = (part + (round - part) * slack / SLACK_STEPS).clamp(LEAST_WINDOW, LONE_WINDOW);
+        let modest = rivals().min_by_key(|it| it.demand);
         let window = modest.map_or(LONE_WINDOW, |it| it.demand.clamp(least, LONE_WINDOW));
         let rival_round = modest.filter(|it| it.is_pressed).map_or(Duration::ZERO, |it| it.last_round);
         // A round that is long because of the network or the disk shows no pressure.
@@ -307,11 +312,13 @@ impl Drop for Turn<'_> {
             Lane::Write | Lane::WideWrite | Lane::Renewal => Some(1),
             _ => None,
         };
+        let mut is_prompt = None;
         if let Some((_, round)) = self
             .work
             .filter(|work| self.has_round && *work < HEAVY_WORK)
             .zip(kind.map(|at| &mut state.idle_rounds[at]))
         {
+            is_prompt = round.map(|idle| took <= idle + idle / 2);
             // Only an idle shard shows that its rounds have become longer, and one election does not.
             let most = round.map(|old| if was_alone { 2 * old.max(LEAST_WINDOW) } else { old });
             *round = Some(took.min(most.unwrap_or(took)));
@@ -320,6 +327,11 @@ impl Drop for Turn<'_> {
             | (self.claim.lane.writes_unknown_work() && self.turns.has_other_writes.swap(false, Relaxed));
         let Some(tenant) = state.tenants.get_mut(&self.name) else { return };
         tenant.demand -= self.claim.cost;
+        match is_prompt {
+            Some(true) => tenant.slack = (tenant.slack + 1).min(SLACK_STEPS),
+            Some(false) => tenant.slack /= 2,
+            None => {}
+        }
         tenant.pressed_until = tenant.pressed_until.max(now + (2 * took).min(PRESENCE[1]));
         tenant.present_until = tenant.present_until.max(now + (2 * took).clamp(PRESENCE[0], PRESENCE[1]));
         let account = &mut tenant.lanes[self.claim.lane as usize];
@@ -374,6 +386,20 @@ mod tests {
             advance(PRESENCE[1]).await;
             assert_eq!(flood(), 1_000);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_fills_the_round_of_a_rival_that_it_does_not_delay() {
+        let (turns, mut floods) = (Turns::default(), Vec::new());
+        let mut rival = take(&turns, "b", Lane::Write, 1).remove(0);
+        for round_ms in [20, 20, 25, 30, 20, 20, 20, 20, 31, 40, 40, 20] {
+            advance(Duration::from_millis(round_ms)).await;
+            rival.finish(Duration::ZERO);
+            let flood = take(&turns, "a", Lane::Write, 1);
+            rival = take(&turns, "b", Lane::Write, 1).remove(0);
+            floods.push(flood.len() + take(&turns, "a", Lane::Write, usize::MAX).len());
+        }
+        assert_eq!(floods, [50, 75, 100, 125, 150, 175, 200, 200, 125, 75, 50, 75]);
     }
 
     #[tokio::test(start_paused = true)]
