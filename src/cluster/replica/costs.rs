@@ -5,7 +5,7 @@ use std::{sync::LazyLock, thread::available_parallelism, time::Duration};
 use bytes::Bytes;
 use quoring_core::{
     additions::{AddedProposal, AnyProposal, Extended::Added},
-    shard::etcd::{Change, Op, Range, Txn},
+    shard::etcd::{Change, Op, Question, Range, Txn},
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -55,6 +55,15 @@ fn keys_of(txn: &Txn) -> u32 {
 pub(super) fn of_read(consistency: Consistency) -> Claim {
     let lane = if consistency == Consistency::Stale { Lane::LocalRead } else { Lane::Read };
     Claim { cost: REQUEST_COST / 2, ..Claim::of(lane) }
+}
+
+/// Returns the turn in which a read finds out whether it is long; `None` if the question bounds its work.
+pub(super) fn of_attempt(question: &Question) -> Option<Claim> {
+    let may_be_long = match question {
+        Question::Txn(txn) => txn.is_wide(),
+        question => matches!(question, Question::Leases | Question::Lease { wants_keys: true, .. }),
+    };
+    may_be_long.then_some(Claim { cost: LONE_WINDOW, ..Claim::of(Lane::Attempt) })
 }
 
 /// Returns the turn of a long read. A lone tenant scans on all CPUs.

@@ -10,7 +10,7 @@ use quoring_core::{
     additions::{self, AnyQuery, AnyReading, Extended::Released, facts},
     shard::{etcd, view::View},
 };
-use tokio::{sync::OwnedSemaphorePermit, time::Instant};
+use tokio::{sync::OwnedSemaphorePermit, task::yield_now, time::Instant};
 
 use super::{
     costs, disk_waits, list_views,
@@ -69,22 +69,29 @@ pub(super) async fn run_query(
 }
 
 /// Evaluates the read of a keyspace. One that turns out to be long waits for a further turn.
-pub(super) async fn run_in_turn(
+pub(super) async fn run_in_turn<'g>(
     host: &Host,
-    group: &ShardReplica,
+    group: &'g ShardReplica,
     (query, key_range): (&AnyQuery, KeyRange),
-    (read, turn): (&etcd::Read, Turn<'_>),
+    (read, mut turn): (&etcd::Read, Turn<'g>),
     deadline: Instant,
 ) -> Result<Option<AnyReading>, Error> {
-    let (began, now) = (Instant::now(), Timestamp(0));
-    if !read.question.is_long()
-        && let Some(evaluation) = run_briefly(host, group, key_range, query, now, deadline).await?
-    {
-        turn.finish(began.elapsed() * READ_WORK_FACTOR);
-        return Ok(evaluation);
+    let (turns, now) = (&group.holds().turns, Timestamp(0));
+    if !read.question.is_long() {
+        if let Some(claim) = costs::of_attempt(&read.question).filter(|_| turns.has_scans(&read.keyspace)) {
+            drop(turn);
+            turn = turns.take(&read.keyspace, claim, deadline).await?;
+            // The attempt before has held this thread, so the other tasks and the sockets come first.
+            yield_now().await;
+        }
+        let began = Instant::now();
+        if let Some(evaluation) = run_briefly(host, group, key_range, query, now, deadline).await? {
+            turn.finish(began.elapsed() * READ_WORK_FACTOR);
+            return Ok(evaluation);
+        }
     }
     drop(turn);
-    let turn = group.holds().turns.take(&read.keyspace, costs::of_scan(), deadline).await?;
+    let turn = turns.take(&read.keyspace, costs::of_scan(), deadline).await?;
     let (kept, group, query) = (list_views::view_of(host, group, query)?, group.clone(), query.clone());
     let scan = run_blocking(host.scan_permit(deadline), move || {
         let (view, began) = (kept.map_or_else(|| group.view(), Ok)?, Instant::now());

@@ -72,6 +72,9 @@ pub(super) enum Lane {
     Renewal,
     /// The end of a lease.
     Ending,
+    /// A read that may be long, while its tenant has scans. These reads go one at a time, because thousands
+    /// of futile attempts at once would keep Raft's tasks waiting for seconds.
+    Attempt,
     /// A read that has turned out to be long.
     Scan,
 }
@@ -205,6 +208,12 @@ impl Turns {
         if !self.has_other_writes.load(Relaxed) {
             self.has_other_writes.store(true, Relaxed);
         }
+    }
+
+    /// Returns whether a tenant's reads are turning out to be long.
+    pub(super) fn has_scans(&self, name: &str) -> bool {
+        let is_busy = |it: Account| !it.running.is_zero() || Instant::now() < it.rests_until;
+        self.state.lock().tenants.get(name).is_some_and(|it| is_busy(it.lanes[Lane::Scan as usize]))
     }
 
     /// Waits for a turn. A quarter of the time stays for the request, because a write that began just before
@@ -400,6 +409,19 @@ mod tests {
             floods.push(flood.len() + take(&turns, "a", Lane::Write, usize::MAX).len());
         }
         assert_eq!(floods, [50, 75, 100, 125, 150, 175, 200, 200, 125, 75, 50, 75]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_tenant_has_scans_until_they_have_rested() {
+        let (turns, work) = (Turns::default(), Duration::from_millis(10));
+        let _others = (take(&turns, "a", Lane::Read, 1), take(&turns, "b", Lane::Write, 2));
+        assert!(!turns.has_scans("a"));
+        let scan = take(&turns, "a", Lane::Scan, 1).remove(0);
+        assert!(turns.has_scans("a") && !turns.has_scans("b"));
+        scan.finish(work);
+        assert!(turns.has_scans("a"));
+        advance(work).await;
+        assert!(!turns.has_scans("a"));
     }
 
     #[tokio::test(start_paused = true)]
