@@ -24,7 +24,7 @@ const PARSERS: &[Parser] = &[
 ];
 
 fn log(input: &[u8]) -> bool {
-    super::wal::count(input, 0).expect("a slice is readable") > 0
+    super::wal::count(input, 0).expect("a slice is readable").is_some_and(|writes| writes > 0)
 }
 
 /// Returns a key for each byte, which gives the size of its value.

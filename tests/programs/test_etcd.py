@@ -116,6 +116,9 @@ class Etcdctl(EtcdTest):
         (self.dir / "crashed.etcd/member/wal").rename(self.dir / "own-disk")
         self.assertIn("only etcd's WAL has", self.execute(*crashed, "--wal-dir", "own-disk", code=1))
         self.assertIn("has no file", self.execute(*crashed, "--wal-dir", "crashed.etcd", code=1))
+        for file in (self.dir / "own-disk").glob("*.wal"):
+            file.write_bytes(file.read_bytes()[:256])
+        self.assertIn("ends before the database", self.execute(*crashed, "--wal-dir", "own-disk", code=1))
         self.execute(*command)
         self.assertEqual([kv.get("lease") for kv in self.read(here)["kvs"]], [None, int(lease, 16), None])
         self.page = "etcd.md"

@@ -137,16 +137,26 @@ impl Import {
     /// Refuses etcd's own database if it lacks writes of its WAL.
     fn check_wal(&self, database: &Path, applied_index: u64) -> Result<(), Failure> {
         let remedy = "start etcd, and use `etcdctl snapshot save`";
-        let Some(directory) = self.wal_dir.clone().or_else(|| wal::beside(database)) else {
+        let unchecked = || {
             warn(&format!(
-                "no WAL can be read beside this file, and after a crash of etcd the file lacks the last \
-                 writes; check that with --wal-dir, or {remedy}"
+                "no WAL of this database can be read beside it, and after a crash of etcd the database lacks \
+                 the last writes; check that with --wal-dir, or {remedy}"
             ));
-            return Ok(());
+            Ok(())
+        };
+        let Some(directory) = self.wal_dir.clone().or_else(|| wal::beside(database)) else {
+            return unchecked();
         };
         match wal::writes_after(&directory, applied_index) {
-            Ok(0) => Ok(()),
-            Ok(writes) => Err(self.unreadable(format!(
+            // The WAL of a member that has just received its leader's snapshot ends early, too.
+            Ok(None) if self.wal_dir.is_none() => unchecked(),
+            Ok(None) => Err(failed(format!(
+                "the WAL in {} ends before the database, as an old copy or the WAL of another etcd does; name \
+                 this etcd's own --wal-dir, or {remedy}",
+                directory.display()
+            ))),
+            Ok(Some(0)) => Ok(()),
+            Ok(Some(writes)) => Err(self.unreadable(format!(
                 "the database may lack {} that only etcd's WAL has, as after a crash; {remedy}, or, if \
                  etcd's last requests changed nothing or may be lost, import a copy of \
                  member/snap/db from another directory",

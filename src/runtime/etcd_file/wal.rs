@@ -80,23 +80,28 @@ fn files_in(directory: &Path) -> io::Result<Vec<(PathBuf, u64)>> {
 }
 
 /// Counts the writes behind an index, in the directory of a WAL.
-pub(crate) fn writes_after(directory: &Path, index: u64) -> io::Result<u64> {
+///
+/// Returns `None` if the WAL ends before that index. Such a WAL proves nothing, because it may be an old copy
+/// or belong to another etcd.
+pub(crate) fn writes_after(directory: &Path, index: u64) -> io::Result<Option<u64>> {
     let files = files_in(directory)?;
     let needed = files.iter().rposition(|(_, first)| *first <= index).unwrap_or(0);
-    files[needed..].iter().map(|(path, _)| count(BufReader::new(File::open(path)?), index)).sum()
+    let counts = files[needed..].iter().map(|(path, _)| count(BufReader::new(File::open(path)?), index));
+    Ok(counts.collect::<io::Result<Vec<_>>>()?.into_iter().flatten().reduce(u64::saturating_add))
 }
 
 /// Counts the writes behind an index in one file. The file ends at its first frame that is not whole.
-pub(super) fn count(mut file: impl Read, index: u64) -> io::Result<u64> {
-    let mut writes = 0;
+pub(super) fn count(mut file: impl Read, index: u64) -> io::Result<Option<u64>> {
+    let mut writes = None;
     while let Some(record) = next_record(&mut file)? {
         if record.kind == ENTRY
             && let Ok(entry) = Entry::decode(record.data)
-            && entry.kind == 0
-            && entry.index > index
-            && let Ok(Request { put, delete, transaction }) = Request::decode(entry.request)
+            && entry.index >= index
         {
-            writes += u64::from(put.or(delete).or(transaction).is_some());
+            let is_write = entry.kind == 0
+                && Request::decode(entry.request)
+                    .is_ok_and(|it| it.put.or(it.delete).or(it.transaction).is_some());
+            *writes.get_or_insert(0) += u64::from(is_write && entry.index > index);
         }
     }
     Ok(writes)
@@ -143,7 +148,8 @@ mod tests {
         ] {
             std::fs::write(dir.path().join(name), frames.concat()).unwrap();
         }
-        assert_eq!([0, 1, 3, 4].map(|index| writes_after(dir.path(), index).unwrap()), [3, 2, 1, 0]);
+        let counts = [0, 1, 3, 4, 5, 6].map(|index| writes_after(dir.path(), index).unwrap());
+        assert_eq!(counts, [Some(3), Some(2), Some(1), Some(0), Some(0), None]);
     }
 
     #[test]
