@@ -159,6 +159,14 @@ async fn a_replica_that_has_filled_its_disk_heals_while_writes_go_on() {
     };
     for key in 0..760 {
         store(key, VALUE_BYTES / 4).await;
+        // A replica that fell behind the log early would keep a small copy, beside which the snapshot fits.
+        if key <= 440 && key % 20 == 0 {
+            eventually("the replica keeps up", HEAL, async || {
+                let status = small.http().get(format!("/kv/room-{key}?consistency=stale")).await.status;
+                (status == 200).then_some(()).ok_or(status.to_string())
+            })
+            .await;
+        }
     }
     until_full(small, true).await;
     for key in 0..400 {
