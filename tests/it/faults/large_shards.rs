@@ -5,7 +5,11 @@ use std::{fs, os::unix::fs::FileExt as _};
 use rand::Rng as _;
 use serde_json::{Value, json};
 
-use super::{backups::until_done, log_compaction::snapshots, schedules};
+use super::{
+    backups::until_done,
+    log_compaction::{snapshots, until_at_most},
+    schedules,
+};
 use crate::harness::{Cluster, HEAL, Http, Node, START, Spec, decided, eventually, quoring};
 
 async fn put_noise(node: Http, name: &str, values: usize, bytes: usize) {
@@ -132,7 +136,7 @@ async fn a_split_during_a_restart_costs_no_snapshot() {
 }
 
 #[tokio::test]
-#[ignore = "writes 400 MiB: .ci/test release"]
+#[ignore = "writes 430 MiB: .ci/test release"]
 async fn a_restart_costs_what_was_missed_and_a_snapshot_follows_the_setting() {
     let cluster = Cluster::start("long-log", Spec { shards: 1, ..Spec::three_workers() }).await;
     let (node, away) = (cluster.nodes[0].http(), cluster.leader_and_followers("a").await.0);
@@ -146,7 +150,11 @@ async fn a_restart_costs_what_was_missed_and_a_snapshot_follows_the_setting() {
 
     cluster.change_settings(&json!({ "transfer_bytes_per_second": "1MiB" })).await;
     away.kill();
-    put_noise(node, "more", 220, 1 << 20).await;
+    put_noise(node, "more", 260, 1 << 20).await;
+    // A purge follows the writes by a flush, and until then the log would serve the worker.
+    for worker in cluster.workers().filter(|worker| worker.port != away.port) {
+        until_at_most(150 << 20, worker).await;
+    }
     away.start();
     eventually("the transfer shows", START, async || {
         let findings = cluster.status().await?["findings"].to_string();
@@ -154,6 +162,6 @@ async fn a_restart_costs_what_was_missed_and_a_snapshot_follows_the_setting() {
     })
     .await;
     cluster.change_settings(&json!({ "transfer_bytes_per_second": "1GiB" })).await;
-    until_has(&cluster, away, "more219").await;
+    until_has(&cluster, away, "more259").await;
     assert_eq!(snapshots(away).await, 1);
 }

@@ -28,7 +28,7 @@ async fn until_short(node: &Node) {
     until_at_most(SHORT_BYTES, node).await;
 }
 
-async fn until_at_most(bytes: u64, node: &Node) {
+pub(super) async fn until_at_most(bytes: u64, node: &Node) {
     eventually("a log is shortened", HEAL, async || {
         let held = held(node).await;
         if held <= bytes { Ok(()) } else { Err(format!("{held} bytes are held")) }
