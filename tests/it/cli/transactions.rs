@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::terminal::Terminal;
-use crate::harness::{Cluster, Output, quoring_with_stdin};
+use crate::harness::{Cluster, HEAL, Output, eventually, quoring_with_stdin};
 
 async fn feed(cluster: &Cluster, line: &str, stdin: &[u8]) -> Output {
     let server = format!("http://127.0.0.1:{}", cluster.any().port);
@@ -56,10 +56,12 @@ async fn names_are_listed_folded_counted_and_deleted() {
         cluster.any().put(format!("/kv/cli:{name}"), name).await.is(200);
         cluster.any().put(format!("/data/cli-tree/{name}/c"), name).await.is(200);
     }
-    says(
-        "list --prefix cli: --order name --consistency session --session new",
-        "cli:1\ncli:b/2\ncli:b/3\ncli:c\n",
-    )
+    // A new session has written nothing, so a replica that is behind may answer.
+    eventually("the list has all names", HEAL, async || {
+        let line = "list --prefix cli: --order name --consistency session --session new";
+        let names = run(line).await.exits(0).stdout;
+        (names == "cli:1\ncli:b/2\ncli:b/3\ncli:c\n").then_some(()).ok_or(names)
+    })
     .await;
     says("list --prefix cli: --delimiter / --reverse --limit 2 --max-stale 1ms", "cli:c\ncli:b/\n").await;
     says("list cli-tree --prefix b --delimiter /", "{\"prefix\":\"b/\"}\n").await;
