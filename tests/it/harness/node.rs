@@ -219,9 +219,9 @@ impl Node {
         self.process.lock().unwrap().as_ref().expect("it runs").signal(Signal::HUP);
     }
 
-    /// Sends SIGSTOP.
+    /// See [`Process::pause`].
     pub(crate) fn pause(&self) {
-        self.process.lock().unwrap().as_ref().expect("it runs").signal(Signal::STOP);
+        self.process.lock().unwrap().as_ref().expect("it runs").pause();
     }
 
     /// Sends SIGCONT.

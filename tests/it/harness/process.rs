@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use super::{QUORING, ROOT, eventually};
 
@@ -89,6 +89,16 @@ impl Process {
         if child.try_wait().unwrap().is_none() {
             kill_process(self.pid, signal).unwrap();
         }
+    }
+
+    /// Sends SIGSTOP, and waits for its effect. On a busy machine, threads serve on for some milliseconds.
+    pub(crate) fn pause(&self) {
+        self.signal(Signal::STOP);
+        // The call fails only if the process has ended.
+        let _ = waitid(
+            WaitId::Pid(self.pid),
+            WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT,
+        );
     }
 
     pub(crate) fn kill(&self) {
