@@ -5,7 +5,9 @@ use std::{collections::BTreeMap, fs, io::Read as _};
 use flate2::read::GzDecoder;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, HEAL, Node, Spec, decided, eventually, quoring, until_event};
+use crate::harness::{
+    Cluster, HEAL, Node, Spec, decided, eventually, quoring, until_event, until_recorded_as,
+};
 
 #[tokio::test]
 async fn events_outlast_every_node_and_every_coordinator() {
@@ -123,22 +125,11 @@ async fn a_new_recorder_omits_nothing() {
 
     // The follower that is left stands in, and the leader learns what it has told.
     let (leader, others) = roles().await;
-    let about = |node: &Node| format!("127.0.0.1:{}", node.port);
-    let last_word = async |node: &Node, kind: &str| {
-        eventually(kind, HEAL, async || {
-            let events = decided(others[1].http().get("/cluster/events?limit=1000")).await.json();
-            let is_it =
-                |it: &&Value| it["node"] == about(node) && (it["kind"] == "down" || it["kind"] == "up");
-            let last = events["events"].as_array().unwrap().iter().rfind(is_it);
-            if last.map_or(&json!("up"), |it| &it["kind"]) == kind { Ok(()) } else { Err(events.to_string()) }
-        })
-        .await;
-    };
     let paused = [leader, others[0]];
     for (kind, act) in [("up", Node::resume as fn(&Node)), ("down", Node::pause), ("up", Node::resume)] {
         paused.into_iter().for_each(act);
         for node in paused {
-            last_word(node, kind).await;
+            until_recorded_as(others[1], node, kind).await;
         }
     }
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::verify::{start_run, until_says};
 use crate::harness::{
     Cluster, HEAL, Node, Output, Role, Spec, WallClock, decided, eventually, in_network, quoring,
-    until_event, until_named,
+    until_event, until_named, until_recorded_as,
 };
 
 async fn ask(cluster: &Cluster, node: &Node, args: &[&str]) -> Output {
@@ -36,8 +36,11 @@ async fn one_survivor_names_the_dead_and_the_silent() {
     until_named(survivor, "a silent machine", Some(second)).await;
     third.pause();
     until_named(survivor, "a silent majority", Some(third)).await;
+    until_recorded_as(survivor, third, "down").await;
     [second, third].into_iter().for_each(Node::resume);
     until_well(&cluster, survivor).await;
+    // One outage has one event, so a kill before the event `up` would count as a part of the silence.
+    until_recorded_as(survivor, third, "up").await;
 
     second.kill();
     until_named(survivor, "NodeDown", Some(second)).await;
@@ -79,6 +82,7 @@ async fn one_survivor_names_the_dead_and_the_silent() {
     cluster.restart_all().await;
     until_event(survivor, "", "start", &format!(":{} started after a crash or a kill", third.port)).await;
     until_event(survivor, "", "up", &format!(":{} is back", third.port)).await;
+    until_recorded_as(survivor, third, "up").await;
     until_well(&cluster, survivor).await;
 }
 

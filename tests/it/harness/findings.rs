@@ -8,7 +8,7 @@ use regex::Regex;
 use serde_json::Value;
 use tokio::process::Command;
 
-use super::{HEAL, Node, Output, QUORING, ROOT, eventually, finish, host_of, quoring};
+use super::{HEAL, Node, Output, QUORING, ROOT, decided, eventually, finish, host_of, quoring};
 
 /// The failure, the kind of its finding, and words of that finding. `NODE` stands for the address of the node
 /// that has failed.
@@ -210,4 +210,17 @@ pub(crate) async fn until_event(observer: &Node, token: &str, kind: &str, words:
         found.cloned().ok_or_else(|| events.to_string())
     })
     .await
+}
+
+/// Waits until the newest of the events `down` and `up` about `node` is of this kind. A node that has neither
+/// counts as up.
+pub(crate) async fn until_recorded_as(observer: &Node, node: &Node, kind: &str) {
+    eventually(&format!("{} is recorded as {kind}", addr(node)), HEAL, async || {
+        let events = decided(observer.http().get("/cluster/events?limit=1000")).await.json();
+        let is_about = |it: &&Value| it["node"] == addr(node) && (it["kind"] == "down" || it["kind"] == "up");
+        let last = events["events"].as_array().unwrap().iter().rfind(is_about);
+        let recorded = last.map_or("up", |it| it["kind"].as_str().unwrap());
+        if recorded == kind { Ok(()) } else { Err(events.to_string()) }
+    })
+    .await;
 }

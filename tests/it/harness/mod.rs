@@ -43,7 +43,7 @@ pub(crate) use self::{
     command::{Output, finish, quoring, quoring_with_stdin, spawn_quoring, spawn_with},
     disk::Disk,
     events::{Event, Stream, by_row},
-    findings::{check_named, until_event, until_named},
+    findings::{check_named, until_event, until_named, until_recorded_as},
     http::{Call, Failure, Http, Response, check_times, decided, names},
     keep_alive::KeepAliveClients,
     leases::{granted, new_lease, run_out, token_of, until_gone},
