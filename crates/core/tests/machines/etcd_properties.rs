@@ -249,14 +249,14 @@ impl World {
         assert_eq!(found, self.model.run(txn, &mut next).map(|done| (self.model.commit(next), done)));
     }
 
-    fn watch(&self, span: &Span, mut after: i64) {
+    fn watch(&self, span: &Span, mut after: i64, step: i64) {
         while after < self.model.revision() {
-            let reply = self.read(Question::History(History::new(span.clone(), after, after + 3, None)));
+            let reply = self.read(Question::History(History::new(span.clone(), after, after + step, None)));
             let Ok(Answer::History(page)) = reply else {
                 assert!(after + 1 < self.swept);
                 return assert_eq!(reply, Err(Refusal::Compacted(self.model.compacted)));
             };
-            assert!((after + 1..=after + 3).contains(&page.reached));
+            assert!((after + 1..=after + step).contains(&page.reached));
             let states = &self.model.states[after as usize + 1..=page.reached as usize];
             let mut expected: Vec<_> = states.iter().flat_map(|state| state.events.clone()).collect();
             expected.retain(|(entry, _)| is_in(span, &entry.key));
@@ -279,7 +279,13 @@ impl World {
                 }
                 self.transact(&Txn::of(Op::Range(range)));
             }
-            Step::Watch(span, back) => self.watch(&span, (revision - back).max(0)),
+            Step::Watch(span, back) => {
+                self.watch(&span, (revision - back).max(0), 3);
+                // A long history is searched through the span's keys.
+                for step in [9, revision] {
+                    self.watch(&span, (self.swept - 1).max(0), step);
+                }
+            }
             Step::Compact(back) => {
                 let is_valid = back >= 0 && revision - back > self.model.compacted;
                 assert_eq!(self.write(Change::Compact(revision - back)).is_ok(), is_valid);

@@ -29,7 +29,7 @@ impl Draft<'_> {
         at: Revision,
         visit: &mut dyn FnMut(&[u8], Record) -> Flow,
     ) -> Result<(), Stop> {
-        let mut see = |column: &[u8], encoded: &[u8]| -> Flow {
+        self.scan_newest(span, &mut |column, encoded| {
             let mut record: Record = layout::decode_cell(encoded)?;
             match self.free_tombstones.get().checked_sub(1).filter(|_| !record.is_live()) {
                 Some(left) => self.free_tombstones.set(left),
@@ -39,15 +39,23 @@ impl Draft<'_> {
                 record = self.replaced_at(&layout::read_key(&column[1..])?, at)?;
             }
             if record.is_live() { visit(&column[1..], record) } else { Ok(Continue(())) }
-        };
+        })
+    }
+
+    /// Visits the newest records and the tombstones of a span, each with its column and its encoding.
+    pub(super) fn scan_newest(
+        &self,
+        span: &Span,
+        see: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
+    ) -> Result<(), Stop> {
         let from = self.row.cell(Kind::Newest).key(&span.key);
         match &*span.end {
             [] => match self.cells.get(&from.0)? {
                 Some(encoded) => see(&from.0[self.row.start.len()..], &encoded).map(drop),
                 None => Ok(()),
             },
-            [0] => self.scan(from, self.row.cell(Kind::Newest).end(), &mut see),
-            end => self.scan(from, self.row.cell(Kind::Newest).key(end), &mut see),
+            [0] => self.scan(from, self.row.cell(Kind::Newest).end(), see),
+            end => self.scan(from, self.row.cell(Kind::Newest).key(end), see),
         }
     }
 

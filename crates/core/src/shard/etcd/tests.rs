@@ -393,3 +393,39 @@ fn only_replaced_keys_count_as_history() {
     lone.write(Change::Retain(Some(30 * 24 * 3_600_000)));
     assert!(matches!(replaced(&lone), Some(1_800..2_200)), "a long retention is no remedy");
 }
+
+#[test]
+fn the_history_of_a_narrow_span_skips_the_changes_of_other_keys() {
+    let empty = BTreeMap::new();
+    let mut lone = Lone::new(&empty);
+    let put = |key: &'static str| Op::Put(Put { key: key.into(), ..Put::default() });
+    let delete = Op::Delete { span: Span::new("a", "b"), wants_previous: false };
+    let mut revisions = Vec::new();
+    for ops in [vec![put("a")], vec![put("ab"), put("a")], vec![delete], vec![put("a")]] {
+        let ops = [vec![put("other")], ops].concat();
+        revisions.push(lone.write(Change::Txn(Txn::new(Vec::new(), ops, Vec::new()))).revision);
+        (0..6_000).for_each(|key| drop(lone.put(key)));
+    }
+    let head = lone.put(0).revision;
+    let page = |lone: &Lone<'_>, (key, end), after, room_bytes| {
+        let question = Question::History(History::new(Span::new(key, end), after, head, None));
+        match answer(&lone.state, lone.shard, &Read::new("k", room_bytes, question)).unwrap() {
+            Some((Ok(Answer::History(page)), _)) => {
+                (Vec::from_iter(page.events.iter().map(|it| it.entry.record.place.0)), page.reached)
+            }
+            other => panic!("{other:?}"),
+        }
+    };
+    let [first, second, third, fourth] = revisions[..] else { panic!("four writes") };
+    assert_eq!(page(&lone, ("quiet", ""), 1, 1 << 20), (vec![], head));
+    assert_eq!(page(&lone, ("a", ""), 1, 1 << 20), (revisions.clone(), head));
+    assert_eq!(page(&lone, ("a", "b"), first, 1 << 20), (vec![second, second, third, third, fourth], head));
+    // A full page ends with a whole revision, although another key has each revision's first change.
+    assert_eq!(page(&lone, ("a", "b"), first, 1), (vec![second, second], third - 1));
+    // A wide span gets a page of the scan.
+    assert!(page(&lone, ("0", "a"), 1, 1 << 30).1 < head);
+
+    lone.write(Change::Compact(third));
+    while lone.write(Change::Sweep).is_sweeping {}
+    assert_eq!(page(&lone, ("a", "b"), third - 1, 1 << 20), (vec![third, third, fourth], head));
+}
