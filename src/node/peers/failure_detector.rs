@@ -49,6 +49,8 @@ pub(in crate::node) struct Contacts {
     running: RunningTime,
     /// By peer: the running time at its last answer, or when it became a peer.
     answered: BTreeMap<NodeId, Duration>,
+    /// By peer: the last running time at which its process was known to have ended.
+    ended: BTreeMap<NodeId, Duration>,
 }
 
 impl Contacts {
@@ -69,6 +71,18 @@ impl Contacts {
         }
     }
 
+    /// Notes the peers whose processes have ended. Returns them, with those that were so `within` this time.
+    pub(in crate::node) fn lately_ended(
+        &mut self,
+        has_ended: impl Fn(NodeId) -> bool,
+        within: Duration,
+    ) -> BTreeSet<NodeId> {
+        let total = self.running.total();
+        self.ended.extend(self.answered.keys().filter(|peer| has_ended(**peer)).map(|peer| (*peer, total)));
+        self.ended.retain(|_, ended| total - *ended < within);
+        self.ended.keys().copied().collect()
+    }
+
     /// Returns the milliseconds of running time since each peer last answered.
     pub(in crate::node) fn silent_ms(&self) -> BTreeMap<NodeId, u64> {
         let total = self.running.total();
@@ -82,6 +96,17 @@ mod tests {
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn the_end_of_a_process_is_remembered_for_a_while_after_its_return() {
+        let (mut contacts, start) = (Contacts::default(), Instant::now());
+        let peers = BTreeSet::from([NodeId(4), NodeId(5)]);
+        let remembered = [0, 1, 2, 3].map(|second| {
+            contacts.tick(&peers, start + SECOND * second);
+            Vec::from_iter(contacts.lately_ended(|peer| peer == NodeId(4) && second <= 1, 2 * SECOND))
+        });
+        assert_eq!(remembered, [vec![NodeId(4)], vec![NodeId(4)], vec![NodeId(4)], vec![]]);
+    }
 
     #[test]
     fn stalled_process_suspects_nobody() {

@@ -1,5 +1,7 @@
 //! Tells the router whether this node is cut off, from the answers to the exchanges of clocks.
 
+use std::time::Duration;
+
 use quoring_core::ring::map::IndexedMap;
 
 use crate::{
@@ -18,7 +20,11 @@ pub(super) fn update(node: &Node, map: Option<&IndexedMap>) {
         Some(silent_ms) => *silent_ms < CUT_OFF_AFTER_MS,
         None => other == me || node.links.is_connected(other, ConnectionClass::Main),
     };
-    let reach = Reach::judge(map, me, &hears, &|other| node.links.has_ended(other));
+    // A restarted peer connects before it answers. Its silence so far says nothing about the network.
+    let has_ended = |other| node.links.has_ended(other);
+    let lately_ended = node.contacts.lock().lately_ended(has_ended, Duration::from_millis(CUT_OFF_AFTER_MS));
+    let is_down = |other| has_ended(other) || (lately_ended.contains(&other) && !hears(other));
+    let reach = Reach::judge(map, me, &hears, &is_down);
     if node.router.reach().send_if_modified(|known| std::mem::replace(known, reach) != reach)
         && reach == Reach::CutOff
     {

@@ -105,3 +105,22 @@ async fn a_restarted_worker_does_not_believe_that_it_is_cut_off() {
     let log = std::fs::read_to_string(&worker.log).unwrap();
     assert!(!log.contains("is cut off"), "{log}");
 }
+
+#[tokio::test]
+async fn a_survivor_keeps_its_watches_when_its_peers_return() {
+    let cluster = Cluster::start("etcd-return", Spec { shards: 1, ..Spec::both_roles() }).await;
+    let (survivor, etcd) = (&cluster.nodes[0], Etcd::plain(cluster.nodes[0].port).await);
+    let mut watch = until_ok(async || etcd.watch(watch_of("", 0)).await).await;
+    cluster.nodes[1..].iter().for_each(|node| node.kill());
+    // The outage outlasts the silence after which a node counts as cut off.
+    let mut pace = interval(Duration::from_secs(1));
+    for _ in 0..7 {
+        pace.tick().await;
+        survivor.http().get("/livez").await.is(200);
+    }
+    cluster.restart_all().await;
+    until_ok(async || Etcd::plain(survivor.port).await.put("k", "").await).await;
+    assert_eq!(revisions(&watch.events(1).await)[0], 2);
+    let log = std::fs::read_to_string(&survivor.log).unwrap();
+    assert!(!log.contains("is cut off"), "{log}");
+}
