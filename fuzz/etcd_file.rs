@@ -20,11 +20,12 @@ pub(crate) const TARGET: Target =
 const PARSERS: &[Parser] = &[
     (damaged, || vec![vec![0xff, 0xff, 1]]),
     (round_trip, || vec![vec![0, 1, 40, 3]]),
-    (log, || vec![b"\x0a\0\0\0\0\0\0\x86\x08\x02\x1a\x06\x18\x01\x22\x02\x22\0\0\0\0\0\0\0".to_vec()]),
+    (log, || vec![super::wal::file_of(&[(1, b"\x22\x00")])]),
 ];
 
 fn log(input: &[u8]) -> bool {
-    super::wal::count(input, 0).expect("a slice is readable").is_some_and(|writes| writes > 0)
+    let mut tail = super::wal::Tail::default();
+    tail.read(input, 0).is_ok() && !tail.writes.is_empty()
 }
 
 /// Returns a key for each byte, which gives the size of its value.

@@ -117,8 +117,13 @@ class Etcdctl(EtcdTest):
         self.assertIn("only etcd's WAL has", self.execute(*crashed, "--wal-dir", "own-disk", code=1))
         self.assertIn("has no file", self.execute(*crashed, "--wal-dir", "crashed.etcd", code=1))
         for file in (self.dir / "own-disk").glob("*.wal"):
+            file.write_bytes(file.read_bytes().replace(b"/last", b"/lost"))
+        self.assertIn("a record is damaged", self.execute(*crashed, "--wal-dir", "own-disk", code=1))
+        for file in (self.dir / "own-disk").glob("*.wal"):
             file.write_bytes(file.read_bytes()[:256])
         self.assertIn("ends before the database", self.execute(*crashed, "--wal-dir", "own-disk", code=1))
+        (self.dir / "crashed.etcd/member/snap/0000000000ffffff.snap.db").touch()
+        self.assertIn("this member was behind", self.execute(*crashed, code=1))
         self.execute(*command)
         self.assertEqual([kv.get("lease") for kv in self.read(here)["kvs"]], [None, int(lease, 16), None])
         self.page = "etcd.md"

@@ -3,6 +3,7 @@
 use std::{
     cell::Cell,
     fs::{File, TryLockError},
+    io::ErrorKind,
     path::{Path, PathBuf},
 };
 
@@ -13,7 +14,7 @@ use quoring_client::Target;
 use quoring_core::shard::etcd::upkeep;
 
 use super::{
-    keyspace::{check_name, open},
+    keyspace::{begin, check_name, open},
     progress::{bar, progress_in},
     question::{confirms, terminal},
     source::{failed, warn},
@@ -85,7 +86,7 @@ impl Import {
         {
             return Err(failed("not confirmed; nothing was changed"));
         }
-        attempt.begin(snapshot.revision, quota_bytes).await.map_err(failed)?;
+        begin(&attempt, snapshot.revision, quota_bytes).await?;
         let filled = Box::pin(self.fill(&attempt, &mut snapshot)).await;
         filled.inspect_err(|_| warn("the keyspace serves no client until an import of it is complete"))?;
         print_line(&format!("imported {plan}"))
@@ -122,7 +123,21 @@ impl Import {
         let snapshot = Snapshot::open(file, &report).map_err(|why| self.unreadable(why))?;
         drop(bar);
         if !snapshot.has_checksum {
+            if let Some(newer) = wal::newer_snapshot(&path, snapshot.applied_index) {
+                return Err(self.unreadable(format!(
+                    "this member was behind, and had not yet installed its leader's snapshot {}; import the \
+                     data directory of the leader",
+                    newer.display()
+                )));
+            }
             self.check_wal(&path, snapshot.applied_index)?;
+            if snapshot.members > 1 {
+                warn(&format!(
+                    "the file is from one of {} members, and lacks the writes that this member has missed; \
+                     import the member with the highest revision, which --dry-run shows",
+                    snapshot.members
+                ));
+            }
             warn("the file has no checksum, so a damaged value goes unnoticed");
         }
         if snapshot.orphans > 0 {
@@ -136,7 +151,7 @@ impl Import {
 
     /// Refuses etcd's own database if it lacks writes of its WAL.
     fn check_wal(&self, database: &Path, applied_index: u64) -> Result<(), Failure> {
-        let remedy = "start etcd, and use `etcdctl snapshot save`";
+        let remedy = "start a majority of etcd's members, and use `etcdctl snapshot save`";
         let unchecked = || {
             warn(&format!(
                 "no WAL of this database can be read beside it, and after a crash of etcd the database lacks \
@@ -147,23 +162,41 @@ impl Import {
         let Some(directory) = self.wal_dir.clone().or_else(|| wal::beside(database)) else {
             return unchecked();
         };
-        match wal::writes_after(&directory, applied_index) {
-            // The WAL of a member that has just received its leader's snapshot ends early, too.
-            Ok(None) if self.wal_dir.is_none() => unchecked(),
-            Ok(None) => Err(failed(format!(
-                "the WAL in {} ends before the database, as an old copy or the WAL of another etcd does; name \
-                 this etcd's own --wal-dir, or {remedy}",
-                directory.display()
-            ))),
-            Ok(Some(0)) => Ok(()),
-            Ok(Some(writes)) => Err(self.unreadable(format!(
-                "the database may lack {} that only etcd's WAL has, as after a crash; {remedy}, or, if \
-                 etcd's last requests changed nothing or may be lost, import a copy of \
-                 member/snap/db from another directory",
-                counted(writes, "write")
-            ))),
-            Err(why) => Err(failed(format!("cannot read etcd's WAL in {}: {why}", directory.display()))),
+        let way_out = "import a copy of member/snap/db from another directory";
+        let tail = wal::tail_after(&directory, applied_index).map_err(|why| {
+            let message = format!("cannot read etcd's WAL in {}: {why}", directory.display());
+            failed(match why.kind() {
+                ErrorKind::InvalidData => {
+                    format!("{message}; {remedy}, or, if the last writes may be lost, {way_out}")
+                }
+                _ => message,
+            })
+        })?;
+        if !tail.reaches_index {
+            return match self.wal_dir {
+                None => unchecked(),
+                Some(_) => Err(failed(format!(
+                    "the WAL in {} ends before the database, as an old copy or the WAL of another etcd does; \
+                     name this etcd's own --wal-dir, or {remedy}",
+                    directory.display()
+                ))),
+            };
         }
+        if !tail.writes.is_empty() {
+            return Err(self.unreadable(format!(
+                "the database may lack {} that only etcd's WAL has, as after a crash; {remedy}, or, if \
+                 etcd's last requests changed nothing or may be lost, {way_out}",
+                counted(tail.writes.len() as u64, "write")
+            )));
+        }
+        // etcd 3.4 stores its index only with a change of keys, so its database may well have these.
+        if !tail.lease_changes.is_empty() {
+            warn(&format!(
+                "the database may lack {} of leases that only etcd's WAL has; to be sure, {remedy}",
+                counted(tail.lease_changes.len() as u64, "change")
+            ));
+        }
+        Ok(())
     }
 
     async fn fill(&self, attempt: &Attempt, snapshot: &mut Snapshot<File>) -> Result<(), Failure> {

@@ -1,7 +1,7 @@
 //! `quoring restore --keyspace`: asks, and replaces one etcd keyspace of a running cluster.
 
-use quoring_client::Target;
-use quoring_core::shard::etcd::{self, Phase, Status};
+use quoring_client::{Target, TargetError};
+use quoring_core::shard::etcd::{self, Phase, Revision, Status};
 
 use super::{
     inspect::{content, moment, verify_with},
@@ -59,7 +59,7 @@ impl Replacement<'_> {
         }
         // As with the quota, a keyspace that exists keeps its own.
         let retention_ms = found.retention_ms.filter(|_| before.state.is_empty());
-        attempt.begin(status.revision, status.quota_bytes).await.map_err(failed)?;
+        begin(&attempt, status.revision, status.quota_bytes).await?;
         Box::pin(fill(&attempt, backup, found, status.keys))
             .await
             .inspect_err(|_| warn("the keyspace serves no client until a restore of it is complete"))?;
@@ -87,6 +87,15 @@ pub(super) fn check_name(name: &str) -> Result<(), Failure> {
     let why =
         || format!("{name:?} is not the name of a keyspace, which has up to 64 letters, digits and -_.:@");
     if etcd::is_name(name) { Ok(()) } else { Err(Failure::Usage(why())) }
+}
+
+/// Empties the keyspace. A request without an answer may still be applied when its shard returns.
+pub(super) async fn begin(attempt: &Attempt, revision: Revision, quota_bytes: u64) -> Result<(), Failure> {
+    let begun = attempt.begin(revision, quota_bytes).await;
+    if let Err(TargetError::Unavailable(_)) = begun {
+        warn("the keyspace may lose its keys, and then serves no client until this command has succeeded");
+    }
+    begun.map_err(failed)
 }
 
 /// Loads the emptied keyspace, and opens it.

@@ -32,6 +32,8 @@ pub(crate) struct Snapshot<F> {
     pub(crate) revision: Revision,
     /// The last entry of etcd's log that the file has.
     pub(crate) applied_index: u64,
+    /// The number of members of etcd's cluster.
+    pub(crate) members: u64,
     pub(crate) keys: u64,
     /// What the keys count against a quota.
     pub(crate) size_bytes: u64,
@@ -65,6 +67,7 @@ impl<F: Read + Seek> Snapshot<F> {
             has_checksum,
             revision: 1,
             applied_index: 0,
+            members: 0,
             keys,
             size_bytes,
             orphans,
@@ -108,6 +111,10 @@ impl<F: Read + Seek> Snapshot<F> {
             } else if key == APPLIED_KEY {
                 self.applied_index = value.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
             }
+        }
+        let mut members = self.database.bucket("members")?;
+        while self.database.next(&mut members)?.is_some() {
+            self.members += 1;
         }
         let mut leases = self.database.bucket("lease")?;
         while let Some((key, value)) = self.database.next(&mut leases)? {

@@ -215,7 +215,10 @@ pub enum Limit {
     Leases,
     #[error("a shard has at most {MAX_SHARD_KEYSPACES} keyspaces; remove one, or split the shard")]
     Keyspaces,
-    #[error("the revision is so high that a later restore could not exceed it")]
+    #[error(
+        "the revision is so high that a later restore could not exceed it; the limit follows the clock, and \
+         rises by two million a second"
+    )]
     Revision,
 }
 
