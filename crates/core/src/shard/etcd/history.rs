@@ -6,20 +6,25 @@
 //! later one, and moves `whole_from` beyond that change. For example, `k` is put at 5, deleted at 7 and put
 //! at 9. The sweep of 7 removes the record of 5 and sets `whole_from` to 8, and the record of 9 stays.
 
-use std::ops::ControlFlow::{Break, Continue};
+use std::{
+    cell::Cell,
+    ops::ControlFlow::{Break, Continue},
+};
 
 use super::{
     answer::{Entry, Event, Page, Place, Record, Refusal, Revision, Stop, require},
     draft::{Draft, Flow},
     layout::{self, Kind, Logged},
+    read::SEEK_WORK,
     request::{History, Span},
 };
-use crate::shard::view::{Fatal, View as _};
+use crate::shard::view::Fatal;
 
 /// The number of changes after which a page ends with its revision, even if it has selected none.
 const HISTORY_PAGE_CHANGES: usize = 16_384;
-/// The most records that a search through a span's keys visits, before the page scans all changes instead.
-const HISTORY_KEY_RECORDS: Revision = 2_048;
+/// The most work of a search through a span's keys, where a record is one unit. A page searches only once it
+/// has skipped as many changes, or half of its revisions, so a busy span pays little for a failed search.
+const HISTORY_SEARCH_WORK: u64 = 2_048;
 /// The values that a page may have beyond its room, so that the largest put fits with its predecessor.
 const HISTORY_OVERRUN_BYTES: usize = 3 << 20;
 
@@ -33,8 +38,7 @@ impl Draft<'_> {
             return Ok(page);
         }
         let (mut changes, mut bytes, mut revision) = (0, 0, *after);
-        self.visit_changes(span, first, page.reached, &mut |encoded| {
-            let (key, record, old): Logged = layout::decode_cell(encoded)?;
+        self.visit_changes(span, first, page.reached, &mut |(key, record, old)| {
             let is_next = std::mem::replace(&mut revision, record.place.0) < record.place.0;
             if is_next && (changes >= HISTORY_PAGE_CHANGES || bytes > self.room_bytes.get()) {
                 page.reached = record.place.0 - 1;
@@ -63,49 +67,51 @@ impl Draft<'_> {
         span: &Span,
         first: Revision,
         last: Revision,
-        visit: &mut dyn FnMut(&[u8]) -> Flow,
+        visit: &mut dyn FnMut(Logged) -> Flow,
     ) -> Result<(), Stop> {
-        let change = |place| self.row.cell(Kind::Change).place(place);
-        let Some(places) = self.places_by_keys(span, first, last)? else {
-            return self
-                .scan(change((first, 0)), change((last.saturating_add(1), 0)), &mut |_, it| visit(it));
-        };
-        for place in places {
-            let encoded = self.cells.get(&change(place).0)?;
-            if visit(&encoded.ok_or_else(|| Fatal("find a change of a keyspace".into()))?)?.is_break() {
+        let cell = |place| self.row.cell(Kind::Change).place(place);
+        let (search_at, mut skipped, mut rest) = (HISTORY_SEARCH_WORK.min(last.abs_diff(first) / 2), 0, None);
+        self.scan(cell((first, 0)), cell((last.saturating_add(1), 0)), &mut |_, encoded| {
+            let change: Logged = layout::decode_cell(encoded)?;
+            if !span.contains(&change.0) {
+                skipped += 1;
+                if skipped == search_at {
+                    rest = self.places_by_keys(span, change.1.place, last)?;
+                }
+            }
+            if rest.is_some() { Ok(Break(())) } else { visit(change) }
+        })?;
+        for place in rest.unwrap_or_default() {
+            let change =
+                self.get(&cell(place))?.ok_or_else(|| Fatal("find a change of a keyspace".into()))?;
+            if visit(change)?.is_break() {
                 break;
             }
         }
         Ok(())
     }
 
-    /// Returns the sorted places of a span's changes, unless a scan of all changes is cheaper.
-    fn places_by_keys(
-        &self,
-        span: &Span,
-        first: Revision,
-        last: Revision,
-    ) -> Result<Option<Vec<Place>>, Stop> {
-        let (mut left, mut places) = (HISTORY_KEY_RECORDS.min((last - first) / 2), Vec::new());
-        if left == 0 || *span == Span::all() {
-            return Ok(None);
-        }
-        let mut note = |encoded: &[u8]| -> Result<Option<Revision>, Stop> {
+    /// Returns the sorted places of a span's changes from `first` on, unless the search takes too much work.
+    fn places_by_keys(&self, span: &Span, first: Place, last: Revision) -> Result<Option<Vec<Place>>, Stop> {
+        let (work, mut places) = (Cell::new(0), Vec::new());
+        let spend = |units| {
+            work.set(work.get() + units);
+            if work.get() <= HISTORY_SEARCH_WORK { Continue(()) } else { Break(()) }
+        };
+        let mut note = |encoded: &[u8]| -> Result<Place, Fatal> {
             let place = layout::decode_cell::<Record>(encoded)?.place;
-            places.extend((first..=last).contains(&place.0).then_some(place));
-            left -= 1;
-            Ok((left >= 0).then_some(place.0))
+            places.extend((first..=(last, u32::MAX)).contains(&place).then_some(place));
+            Ok(place)
         };
         self.scan_newest(span, &mut |column, encoded| {
-            let Some(newest) = note(encoded)? else { return Ok(Break(())) };
-            if newest >= first {
+            if note(encoded)? > first && spend(SEEK_WORK).is_continue() {
                 let key = layout::read_key(&column[1..])?;
-                let [from, to] = [last, first - 1].map(|at| self.row.replaced(&key, (at, u32::MAX)));
-                self.scan(from, to, &mut |_, it| Ok(note(it)?.map_or(Break(()), |_| Continue(()))))?;
+                let [from, to] = [last, first.0 - 1].map(|at| self.row.replaced(&key, (at, u32::MAX)));
+                self.scan(from, to, &mut |_, encoded| Ok(note(encoded).map(|_| spend(1))?))?;
             }
-            Ok(Continue(()))
+            Ok(spend(1))
         })?;
         places.sort_unstable();
-        Ok((left >= 0).then_some(places))
+        Ok(spend(0).is_continue().then_some(places))
     }
 }

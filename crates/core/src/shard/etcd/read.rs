@@ -18,7 +18,7 @@ use crate::shard::{cell, view::View as _};
 /// The revision of a read that sees all changes, also those of its own request.
 pub(super) const NEWEST: Revision = Revision::MAX;
 /// The work of finding a replaced record.
-const SEEK_WORK: u64 = 8;
+pub(super) const SEEK_WORK: u64 = 8;
 
 impl Draft<'_> {
     /// Visits the keys of a span that exist at a revision. A key is still [encoded](layout::read_key),

@@ -20,7 +20,7 @@ use crate::{
     shard::{
         AnyShard, cell,
         meta::Meta,
-        view::{Overlay, State, View},
+        view::{Fatal, Overlay, State, View, Visit},
     },
 };
 
@@ -425,7 +425,33 @@ fn the_history_of_a_narrow_span_skips_the_changes_of_other_keys() {
     // A wide span gets a page of the scan.
     assert!(page(&lone, ("0", "a"), 1, 1 << 30).1 < head);
 
+    // A span with few keys gets one too, if those keys change often.
+    assert!(page(&lone, ("1", "13"), 1, 1 << 30).1 < head);
+
     lone.write(Change::Compact(third));
     while lone.write(Change::Sweep).is_sweeping {}
     assert_eq!(page(&lone, ("a", "b"), third - 1, 1 << 20), (vec![third, third, fourth], head));
+}
+
+#[test]
+fn the_history_of_a_busy_span_takes_one_scan() {
+    struct Counted<'v>(&'v dyn View, std::cell::Cell<usize>);
+    impl View for Counted<'_> {
+        fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
+            self.0.get(key)
+        }
+
+        fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fatal> {
+            self.1.set(self.1.get() + 1);
+            self.0.scan(from, to, visit)
+        }
+    }
+    let empty = BTreeMap::new();
+    let mut lone = Lone::new(&empty);
+    (0..9_000).for_each(|number| drop(lone.put(1_000 + number % 2 * 1_000 + number % 500)));
+    let question = Question::History(History::new(Span::new("1", "2"), 1, Revision::MAX, None));
+    let view = Counted(&lone.state, 0.into());
+    let reply = answer(&view, lone.shard, &Read::new("k", 16 << 10, question)).unwrap().unwrap().0;
+    assert!(matches!(reply, Ok(Answer::History(page)) if !page.events.is_empty()));
+    assert_eq!(view.1.get(), 1);
 }
