@@ -125,8 +125,8 @@ impl Import {
         if !snapshot.has_checksum {
             if let Some(newer) = wal::newer_snapshot(&path, snapshot.applied_index) {
                 return Err(self.unreadable(format!(
-                    "this member was behind, and had not yet installed its leader's snapshot {}; import the \
-                     data directory of the leader",
+                    "this member was behind, and has not installed its leader's snapshot {}; import the \
+                     leader's data directory, or move that file away if it is left from an earlier cluster",
                     newer.display()
                 )));
             }
