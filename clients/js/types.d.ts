@@ -43,6 +43,13 @@ export interface Result extends Decodable {
   readonly value: Uint8Array | null;
 }
 
+/** The result of `ops.row`. A row has no value and no version of its own. */
+export interface RowResult extends Result {
+  readonly columns: Map<string, Entry>;
+  /** What `ops.ifRowDigest` takes. It changes whenever a column appears, vanishes or is written. */
+  readonly digest: string;
+}
+
 export interface Row {
   readonly name: string;
   readonly columns: Map<string, Entry>;
@@ -122,6 +129,13 @@ export interface Conditional {
   version?: Integer;
 }
 
+export interface RowConditional {
+  /** The digest that the row must have. */
+  digest?: string;
+  /** Whether the row must have a column, or must have none. */
+  exists?: boolean;
+}
+
 export interface Lifetime {
   /** In an update, it applies only to a new cell. Outside a batch, a put with `"keep"` keeps the expiry. */
   ttl?: Duration;
@@ -145,13 +159,26 @@ export interface Bounds {
   end?: string;
 }
 
+/** Selects a page of a list. `null` counts as absent, so the first page needs no special case. */
+export interface Page {
+  /** The most items that the list has in all. */
+  limit?: number | null;
+  /** The last name of the page before. The list has only the names that follow it in the list's direction. */
+  after?: string | null;
+}
+
+/** The range of a condition. With `after`, it also needs the direction of its list. */
+export interface Span extends Bounds, Pick<Selection, "after" | "reverse"> {
+  table?: string;
+}
+
 export interface RangeOptions extends Bounds, CallOptions {}
 
 /** The options of a list in a transaction. Without a `limit`, it has the whole range, or throws `TooLarge`. */
-export interface Selection extends Bounds {
+export interface Selection extends Bounds, Page {
   reverse?: boolean;
   /** From 1 to 10,000. A list that has this many items does not depend on the names beyond them. */
-  limit?: number;
+  limit?: number | null;
 }
 
 export interface TransactOptions extends CallOptions {
@@ -162,7 +189,7 @@ export interface TransactOptions extends CallOptions {
   timeout?: Duration;
 }
 
-export interface ListOptions extends RangeOptions {
+export interface ListOptions extends RangeOptions, Page {
   reverse?: boolean;
 }
 
@@ -207,6 +234,15 @@ export interface Operation<R = Result | null> {
   readonly result?: R;
 }
 
+/** An operation on a whole row, from `ops`. */
+export interface RowOperation<R = Result | null> {
+  readonly kind: "get" | "delete";
+  readonly table: string;
+  readonly row: string;
+  /** Never set. It only carries the type of the result. */
+  readonly result?: R;
+}
+
 /** An operation of a transaction that reads a range, from `ops`. */
 export interface ListOperation<Item = Entry | Row | string> {
   readonly kind: "list";
@@ -238,13 +274,21 @@ export const ops: {
   add(key: Key, by?: Integer, options?: AddOptions): Operation<Result>;
   append(key: Key, value: Value, options?: Conditional & Lifetime): Operation<Result>;
   merge(key: Key, patch: object, options?: Conditional & Lifetime): Operation<Result>;
+  /** Reads a row as it was before the transaction or the batch. With `values: false`, its values are empty. */
+  row(table: string, row: string, options?: RowConditional & { values?: boolean }): RowOperation<RowResult | null>;
+  /** Removes all columns of a row, also those that earlier operations have written. */
+  deleteRow(table: string, row: string, options?: RowConditional): RowOperation;
   list(prefix?: string, options?: Selection): ListOperation<Entry>;
   keys(prefix?: string, options?: Selection & { table?: string }): ListOperation<string>;
   rows(table: string, prefix?: string, options?: Selection): ListOperation<Row>;
   /** Holds if a range has the names and versions that its list had. Repeat that list's table and bounds. */
-  ifDigest(prefix: string, digest: string, options?: Bounds & { table?: string }): Condition;
-  ifEmpty(prefix: string, options?: Bounds & { table?: string }): Condition;
-  ifNotEmpty(prefix: string, options?: Bounds & { table?: string }): Condition;
+  ifDigest(prefix: string, digest: string, options?: Span): Condition;
+  ifEmpty(prefix: string, options?: Span): Condition;
+  ifNotEmpty(prefix: string, options?: Span): Condition;
+  /** Holds if a row has the columns and versions that `ops.row` has found. */
+  ifRowDigest(table: string, row: string, digest: string): Condition;
+  ifRowExists(table: string, row: string): Condition;
+  ifRowAbsent(table: string, row: string): Condition;
   ifVersion(key: Key, version: Integer): Condition;
   ifExists(key: Key): Condition;
   ifAbsent(key: Key): Condition;
@@ -270,7 +314,9 @@ type ResultsOfItem<T> = [ResultOf<T>] extends [never]
     ? [ResultOf<T>]
     : ResultOf<T>[];
 type ResultOf<T> = T extends readonly (infer Item)[] ? ResultOfOne<Item> : ResultOfOne<T>;
-type ResultOfOne<T> = T extends Operation | ListOperation ? Exclude<T["result"], undefined> : never;
+type ResultOfOne<T> = T extends Operation | RowOperation | ListOperation
+  ? Exclude<T["result"], undefined>
+  : never;
 
 /**
  * What the function of `transact` reads and writes by. Writes are buffered, so they need no `await`. A read shows the
@@ -280,6 +326,8 @@ export interface Transaction {
   /** Calls that begin together, as in `Promise.all`, share one request. */
   get(key: Key): Promise<Entry | null>;
   getMany(keys: readonly Key[]): Promise<(Entry | null)[]>;
+  /** Returns the columns of a row, or `null`. It involves only that row's shard. A new column is a conflict. */
+  row(table: string, row: string): Promise<Map<string, Entry> | null>;
   /** Returns flat keys with their values, by name. */
   list(prefix?: string, options?: Selection): Promise<Entry[]>;
   /** Returns the names of flat keys, or of a table's rows. */
@@ -287,14 +335,18 @@ export interface Transaction {
   rows(table: string, prefix?: string, options?: Selection): Promise<Row[]>;
   /**
    * A cell that the function has read or put keeps its TTL and its lease. Any of `ttl`, `expiresAt` and `lease`
-   * replaces both, and `ttl: null` removes both.
+   * replaces both, and `ttl: null` removes both. `ttl: "keep"` keeps the expiry without a read.
    */
   put(key: Key, value: Value, options?: Omit<PutOptions, "version" | "ttl"> & { ttl?: Duration | null }): void;
   delete(key: Key): void;
+  /** Removes all columns of a row without reading it. */
+  deleteRow(table: string, row: string): void;
   touch(key: Key, ttl: Duration | null): void;
   /** Adds without reading, and so without a conflict. `transact` throws `Refused` if the sum breaks a bound. */
   add(key: Key, by?: Integer, options?: { min?: Integer; max?: Integer; ttl?: Duration }): void;
-  append(key: Key, value: Value): void;
+  append(key: Key, value: Value, options?: { ttl?: Duration }): void;
+  /** Applies a JSON merge patch without reading. `transact` throws `Refused` if the value is no JSON. */
+  merge(key: Key, patch: object, options?: { ttl?: Duration }): void;
 }
 
 /**
@@ -367,7 +419,7 @@ export interface HeldLock {
   /** Is aborted with `LockLost` at that loss. */
   readonly signal: AbortSignal;
   /** Works as the client's `txn`, but applies nothing and throws `LockLost` unless the lock is still held. */
-  txn<T extends Items<Condition | Operation | ListOperation>>(...items: T): Promise<Results<T>>;
+  txn<T extends Items<Condition | Operation | RowOperation | ListOperation>>(...items: T): Promise<Results<T>>;
   /** Works as the client's `transact`, with the same fence, even if `work` only reads. */
   transact<T>(work: (tx: Transaction) => T | Promise<T>, options?: TransactOptions): Promise<T>;
   /** Releases the lock. If the cluster cannot be reached, the lock is free after its TTL. */
@@ -378,6 +430,8 @@ export interface HeldLock {
 export interface Client {
   /** Returns a flat key or a cell, or `null` if it does not exist. */
   get(key: Key, options?: CallOptions): Promise<Entry | null>;
+  /** Returns up to 1,000 flat keys or cells as they are at one instant, with `null` for each missing one. */
+  getMany(keys: readonly Key[], options?: CallOptions): Promise<(Entry | null)[]>;
   /** Writes a value, and returns its version. Throws `Conflict` if the cell has another than the given `version`. */
   put(key: Key, value: Value, options?: PutOptions & WriteOptions): Promise<bigint>;
   /** Works as `put`, and throws `Conflict` if the cell exists. */
@@ -401,8 +455,11 @@ export interface Client {
     value?: string,
   ): Promise<{ status: "SUCCESS" | "ERROR"; value: string | null; error: string | null }>;
 
-  /** Returns the columns of a row at one instant, or `null`. A row beyond 64 MiB is read in several pages. */
-  row(table: string, row: string, options?: CallOptions): Promise<Map<string, Entry> | null>;
+  /**
+   * Returns the columns of a row at one instant, or `null`. A row beyond 64 MiB is read in several pages. With `limit`
+   * or `after`, it lists a page of the columns by name, and returns `null` if that is empty.
+   */
+  row(table: string, row: string, options?: Page & CallOptions): Promise<Map<string, Entry> | null>;
   /** Writes columns of a row at one instant, and returns their version. `null` removes a column. */
   writeRow(
     table: string,
@@ -415,9 +472,9 @@ export interface Client {
 
   /**
    * Applies all operations if all conditions hold, at one instant. Returns a result for each operation, which is
-   * `null` if its cell is missing. Throws `Conflict` or `Refused`, whose `failed` is the item.
+   * `null` if its cell or row is missing. Throws `Conflict` or `Refused`, whose `failed` is the item.
    */
-  txn<T extends Items<Condition | Operation | ListOperation>>(...items: T): Promise<Results<T>>;
+  txn<T extends Items<Condition | Operation | RowOperation | ListOperation>>(...items: T): Promise<Results<T>>;
   /**
    * Runs `work` as one transaction, and again whenever what it has read has changed. Its result or its error reaches
    * the caller only if all its reads have held at one instant. Throws `Conflict` if conflicts last until the timeout.
@@ -427,7 +484,7 @@ export interface Client {
    * Sends many operations at once. Those on one row are atomic, and rows succeed or fail independently. If any
    * operation fails, the call throws `BatchFailed`.
    */
-  batch<T extends Items<Operation>>(...operations: T): Promise<Results<T>>;
+  batch<T extends Items<Operation | RowOperation>>(...operations: T): Promise<Results<T>>;
 
   /** Yields flat keys with their values, by name. With a `delimiter`, it leaves out the keys in folders. */
   list(prefix?: string, options?: ListOptions & { delimiter?: string }): AsyncGenerator<Entry, void>;
@@ -438,7 +495,7 @@ export interface Client {
   keys(prefix?: string, options?: ListOptions & { table?: string; delimiter?: string }): AsyncGenerator<string, void>;
   /** Yields the rows of a table with their columns, by name. */
   rows(table: string, prefix?: string, options?: ListOptions): AsyncGenerator<Row, void>;
-  tables(options?: CallOptions): AsyncGenerator<string, void>;
+  tables(options?: Page & CallOptions): AsyncGenerator<string, void>;
   /** Counts flat keys, or the rows of a table. */
   count(prefix?: string, options?: RangeOptions & { table?: string }): Promise<number>;
   /** Removes flat keys, or rows of a table, one by one. Without a bound, the call needs `all: true`. */
@@ -478,7 +535,7 @@ export interface Client {
   revokeLease(lease: string, options?: CallOptions): Promise<boolean>;
   leaseInfo(lease: string, options?: CallOptions): Promise<LeaseInfo | null>;
   /** Yields the leases of this client's token. Root gets all. */
-  leases(options?: CallOptions): AsyncGenerator<LeaseInfo, void>;
+  leases(options?: Page & CallOptions): AsyncGenerator<LeaseInfo, void>;
 
   /** Waits for a lock, in the order of arrival. If this process dies, the lock is free after `ttl`. */
   lock(name: string, options?: LockOptions): Promise<HeldLock>;
@@ -495,7 +552,7 @@ export interface Client {
   holder(name: string, options?: CallOptions): Promise<Holder | null>;
   /** Yields the holder of a lock, and then each next one. `null` stands for a free lock. Some may be skipped. */
   observe(name: string, options?: CallOptions): AsyncGenerator<Holder | null, void>;
-  locks(prefix?: string, options?: CallOptions): AsyncGenerator<Holder, void>;
+  locks(prefix?: string, options?: Page & CallOptions): AsyncGenerator<Holder, void>;
   /** Takes a lock from the holder that has this fencing token. Returns whether there was that holder. */
   breakLock(name: string, token: Integer, options?: CallOptions): Promise<boolean>;
 
@@ -523,7 +580,7 @@ export class QuoringError extends Error {
   /** The id under which the node has logged the request. */
   requestId: string | null;
   /** The item for which a transaction was rejected. */
-  failed: Condition | Operation | ListOperation | null;
+  failed: Condition | Operation | RowOperation | ListOperation | null;
   mayHaveBeenApplied: boolean;
 }
 /** The write may have been applied, or may be applied later. */

@@ -10,7 +10,11 @@ test("bad input is refused before anything is sent", async () => {
   const large = new Uint8Array((8 << 20) + 1);
   for (const [words, call] of [
     [/a key must be a string/, () => db.get(7)],
-    [/a key must be a string/, () => db.get(["table", "row"])],
+    [/\[table, row, column\], but this array has the length 2; for a whole row/, () => db.get(["table", "row"])],
+    [/the keys must be an array/, () => db.getMany("k")],
+    [/only a put takes "keep"/, () => db.add("k", 1, { ttl: "keep" })],
+    [/must be an object literal, not Map/, () => db.merge("k", new Map())],
+    [/idempotencyKey is empty/, () => db.delete("k", { idempotencyKey: "" })],
     [/a value must be a string/, () => db.put("k", { a: 1 })],
     [/a value must be a string/, () => db.put("k")],
     [/no option ifVersion/, () => db.put("k", "v", { ifVersion: 7n })],
@@ -35,6 +39,29 @@ test("bad input is refused before anything is sent", async () => {
   ]) {
     await assert.rejects(async () => call(), words);
   }
+});
+
+test("a page that the cluster does not allow is told so at once, and an outage is still retried", async (context) => {
+  const [node, failure] = ["http://127.0.0.1:1", () => Promise.reject(new TypeError("Failed to fetch"))];
+  context.after(() => delete globalThis.location);
+  const down = () => connect(node, { fetch: failure, timeout: 200 }).get("k");
+  for (globalThis.location of [undefined, { origin: node }]) {
+    await assert.rejects(down(), ({ message }) => message.endsWith("Failed to fetch"));
+  }
+  globalThis.location = { origin: "http://shop.test" };
+  await assert.rejects(down(), /if the node is up, .*allowed_origins/);
+
+  const refuse = (_, { mode }) => (mode === "no-cors" ? new Response() : failure());
+  const db = connect(node, { fetch: refuse, timeout: "1h" });
+  const refusal = { message: /allowed_origins .* http:\/\/shop\.test$/, mayHaveBeenApplied: false };
+  for (const call of [() => db.get("k"), () => db.put("k", "v"), () => db.watch().ready()]) {
+    await assert.rejects(call(), refusal);
+  }
+
+  // A proxy's error page has no headers for CORS either.
+  const answers = [fetch, refuse, refuse, refuse];
+  const allowed = connect(undefined, { fetch: (...call) => (answers.shift() ?? fetch)(...call) });
+  assert.deepEqual([await allowed.get("javascript/absent"), await allowed.get("javascript/absent")], [null, null]);
 });
 
 test("a signal says whether a write was under way", async () => {

@@ -5,15 +5,18 @@ import { garbled, jsonOf } from "./connection.js";
 import { Conflict, QuoringError, Refused, TooLarge } from "./errors.js";
 import { versionIn } from "./failures.js";
 import { ops } from "./ops.js";
+import { afterIn, following, itemsIn, limitIn, UNBOUNDED } from "./pages.js";
+import { MAX_LIMIT } from "./ranges.js";
 import { keyIn, slotHeaders } from "./slots.js";
-import { jsonRequest, MAX_BATCH_OPERATIONS, ofLease, outcomesOfBatch, txn } from "./transactions.js";
-import { columnsOf, Entry, Result, valueMembers } from "./values.js";
+import { jsonRequest, MAX_BATCH_OPERATIONS, ofLease, outcomesOfBatch, outcomesOfTxn, txn } from "./transactions.js";
+import { columnsOf, compareNames, Entry, Result, valueMembers } from "./values.js";
 import { View } from "./view.js";
 import { untilChanged } from "./waiting.js";
 import { Watch } from "./watch.js";
 
 /** @typedef {import("../types.js").Key} Key */
 /** @typedef {import("../types.js").WriteOptions} WriteOptions */
+/** @typedef {import("../types.js").Page & import("../types.js").CallOptions} PageOptions */
 /** @typedef {import("./failures.js").Answer} Answer */
 /** @typedef {import("./ops.js").Operation} Operation */
 
@@ -64,6 +67,13 @@ export async function get(view, key, signal) {
   }
   const answer = await view.find({ method: "GET", path: checks.pathOf(checked), query: view.freshness, signal });
   return answer && entryOf(checked, answer);
+}
+
+/** @type {(view: View, keys: readonly Key[], signal?: AbortSignal) => Promise<(Entry | null)[]>} */
+export async function getMany(view, keys, signal) {
+  if (!keys.length) return [];
+  const cells = await outcomesOfTxn(view, keys.map(ops.get), { signal });
+  return cells.map((cell, at) => cell && new Entry(rowOf(keys[at]), cell));
 }
 
 /**
@@ -156,11 +166,38 @@ export async function readRow(view, table, row, signal) {
       if (answer) parts.push(jsonOf(answer));
     } catch (error) {
       if (!(error instanceof TooLarge)) throw error;
-      for await (const page of view.pages(path, { ...view.freshness, limit: 10_000 }, signal)) parts.push(page);
+      for await (const page of view.pages(path, { ...view.freshness, limit: MAX_LIMIT }, signal)) parts.push(page);
     }
   }
   const columns = new Map(parts.flatMap((part) => [...columnsOf(row, part.columns)]));
   return columns.size ? columns : null;
+}
+
+/**
+ * Returns a row, or with `limit` or `after` a page of its columns by name.
+ * @type {(view: View, table: string, row: string, options: PageOptions) => Promise<Map<string, Entry> | null>}
+ */
+export async function pageOfRow(view, table, row, options) {
+  const [limit, after] = [limitIn(checks.options(options, UNBOUNDED)), afterIn(options)];
+  if (limit === undefined && after === undefined) return readRow(view, table, row, options.signal);
+  /** @param {Map<string, Entry> | null} columns An object has moved names that look like integers to its front. */
+  function inOrder(columns) {
+    const sorted = [...(columns ?? [])].sort(([one], [other]) => compareNames(one, other));
+    return following(sorted, options, ([name]) => name);
+  }
+  /** @type {[string, Entry][]} */
+  const page = [];
+  if (checks.isDots(row)) {
+    for (const column of inOrder(await readRow(view, table, row, options.signal))) if (column) page.push(column);
+  } else {
+    const columns = itemsIn(view, options, UNBOUNDED, () => ({
+      path: rowPath(table, row),
+      query: { ...view.freshness, limit: MAX_LIMIT },
+      itemsOf: (part) => inOrder(columnsOf(row, part.columns)),
+    }));
+    for await (const column of columns) page.push(column);
+  }
+  return page.length ? new Map(page.slice(0, limit)) : null;
 }
 
 /**

@@ -4,7 +4,7 @@ import { encode, JsonValue } from "./values.js";
 
 /** @typedef {import("../types.js").Key} Key */
 
-const MAX_NAME_BYTES = 1024;
+export const MAX_NAME_BYTES = 1024;
 const MAX_TTL_MS = 100 * 365 * 24 * 3_600_000;
 /** @type {Record<string, number>} */
 const UNIT_MS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000, w: 604_800_000 };
@@ -26,7 +26,7 @@ export function isPlainObject(found) {
 
 /** @type {<T>(found: T, what: string) => T} */
 export function object(found, what) {
-  if (!isPlainObject(found)) throw wrongType(what, "an object", found);
+  if (!isPlainObject(found)) throw wrongType(what, "an object literal", found);
   return found;
 }
 
@@ -82,8 +82,13 @@ export function name(found, what) {
 /** @type {(found: Key) => Key} */
 export function key(found) {
   if (typeof found === "string") return name(found, "a key");
-  if (!Array.isArray(found) || found.length !== 3) {
-    throw wrongType("a key", "a string, or an array of table, row and column", found);
+  const wanted = "a string, or for a cell the array [table, row, column]";
+  if (!Array.isArray(found)) throw wrongType("a key", wanted, found);
+  /** @type {number} */
+  const length = found.length;
+  if (length !== 3) {
+    const advice = length === 2 ? "; for a whole row, call row or deleteRow" : "";
+    throw new TypeError(`a key must be ${wanted}, but this array has the length ${length}${advice}`);
   }
   return [name(found[0], "a table"), name(found[1], "a row"), name(found[2], "a column")];
 }
@@ -122,6 +127,16 @@ export function integer(found, what, low = -(2n ** 63n), high = 2n ** 63n - 1n) 
 /** @type {(found: unknown, what?: string) => bigint} */
 export const version = (found, what = "a version") => integer(found, what, 0n, 2n ** 64n - 1n);
 
+/** @type {(found: unknown) => string} */
+export const digest = (found) => text(found, "a digest", Infinity);
+
+/** @type {(found: readonly Key[]) => readonly Key[]} */
+export function keys(found) {
+  if (!Array.isArray(found)) throw wrongType("the keys", "an array", found);
+  // A hole in the array is no key either.
+  return Array.from(found, (each) => key(each));
+}
+
 /** @type {(found: unknown, what: string) => boolean} */
 export function flag(found, what) {
   if (typeof found !== "boolean") throw wrongType(what, "a boolean", found);
@@ -138,7 +153,10 @@ export function callback(found, what) {
 export function milliseconds(found, what, low = 1, high = MAX_TTL_MS) {
   const parts = typeof found === "string" ? /^(\d+)(ms|s|m|h|d|w)$/.exec(found) : null;
   const ms = parts ? Number(parts[1]) * UNIT_MS[parts[2]] : found;
-  if (typeof ms !== "number") throw new TypeError(`${what} must be milliseconds, or a text such as "10s"`);
+  if (typeof ms !== "number") {
+    const hint = found === "keep" ? '; only a put takes "keep"' : "";
+    throw new TypeError(`${what} must be milliseconds, or an integer with a unit such as "10s"${hint}`);
+  }
   if (!(ms >= low && ms <= high)) throw new RangeError(`${what} must be from ${low} to ${high} ms, not ${ms} ms`);
   return Math.round(ms);
 }
@@ -146,6 +164,7 @@ export function milliseconds(found, what, low = 1, high = MAX_TTL_MS) {
 /** @type {(found: unknown, what: string, maxBytes?: number) => string} */
 export function header(found, what, maxBytes = MAX_NAME_BYTES) {
   const checked = text(found, what, maxBytes);
+  if (!checked) throw new RangeError(`${what} is empty`);
   if (!/^[!-~]([ -~]*[!-~])?$/.test(checked)) {
     throw new RangeError(`${what} must be printable ASCII, without spaces at its ends`);
   }

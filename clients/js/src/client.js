@@ -9,6 +9,7 @@ import * as lists from "./lists.js";
 import { acquire, campaign, holding, lockPath } from "./lock.js";
 import { Mirror } from "./mirror.js";
 import { ADD, CONDITIONAL, ops, PUT, UPDATE } from "./ops.js";
+import { following, itemsIn, UNBOUNDED } from "./pages.js";
 import { Registration } from "./registration.js";
 import { transact } from "./transact.js";
 import { batch, itemsAndOptions, jsonRequest, txn, WRITE } from "./transactions.js";
@@ -96,6 +97,11 @@ export class Client {
     return cells.get(this.#view, key, signalOf(options));
   }
 
+  /** @type {Api["getMany"]} */
+  async getMany(keys, options = {}) {
+    return cells.getMany(this.#view, checks.keys(keys), signalOf(options));
+  }
+
   /** @type {Api["put"]} */
   async put(key, value, options = {}) {
     return (await cells.createOrChange(this.#view, ops.put(key, value, ofOperation(options, PUT)), options)).version;
@@ -155,7 +161,7 @@ export class Client {
 
   /** @type {Api["row"]} */
   async row(table, row, options = {}) {
-    return cells.readRow(this.#view, table, row, signalOf(options));
+    return cells.pageOfRow(this.#view, table, row, options);
   }
 
   /** @type {Api["writeRow"]} */
@@ -199,10 +205,8 @@ export class Client {
   }
 
   /** @type {Api["tables"]} */
-  async *tables(options = {}) {
-    for await (const page of this.#view.pages("/data", { ...this.#view.freshness }, signalOf(options))) {
-      yield* page.tables;
-    }
+  tables(options = {}) {
+    return lists.tables(this.#view, options);
   }
 
   /** @type {Api["count"]} */
@@ -265,8 +269,11 @@ export class Client {
   }
 
   /** @type {Api["leases"]} */
-  async *leases(options = {}) {
-    for await (const page of this.#plain.pages("/leases", {}, signalOf(options))) yield* page.leases.map(leaseOf);
+  leases(options = {}) {
+    return itemsIn(this.#plain, options, UNBOUNDED, () => ({
+      path: "/leases",
+      itemsOf: (page) => following(Array.from(page.leases, leaseOf), options, ({ id }) => id),
+    }));
   }
 
   /** @type {(name: string, first?: unknown, second?: unknown) => Promise<any>} */
@@ -299,11 +306,14 @@ export class Client {
   }
 
   /** @type {Api["locks"]} */
-  async *locks(prefix = "", options = {}) {
-    const query = { prefix: checks.text(prefix, "the prefix") || null };
-    for await (const page of this.#plain.pages("/locks", query, signalOf(options))) {
-      for (const lock of page.locks) yield holderOf(lock.name, lock);
-    }
+  locks(prefix = "", options = {}) {
+    /** @param {Members} lock */
+    const listed = (lock) => holderOf(lock.name, lock);
+    return itemsIn(this.#plain, options, UNBOUNDED, () => ({
+      path: "/locks",
+      query: { prefix: checks.text(prefix, "the prefix") || null },
+      itemsOf: (page) => following(Array.from(page.locks, listed), options, ({ name }) => name),
+    }));
   }
 
   /** @type {Api["breakLock"]} */
@@ -317,7 +327,7 @@ export class Client {
 checks.refuseSurplus(Client.prototype, {
   ...{ nodes: 1, stale: 1, session: 1, get: 2, put: 3, create: 3, update: 3, delete: 2, touch: 3, add: 3, append: 3 },
   ...{ merge: 3, message: 3, waitFor: 2, row: 3, writeRow: 4, deleteRow: 3, watch: 1, mirror: 1, transact: 2 },
-  ...{ list: 2, keys: 2, rows: 3, tables: 1, count: 2, deleteRange: 2 },
+  ...{ getMany: 2, list: 2, keys: 2, rows: 3, tables: 1, count: 2, deleteRange: 2 },
   ...{ lease: 1, register: 3, grantLease: 2, renewLease: 3, revokeLease: 2, leaseInfo: 2, leases: 1 },
   ...{ lock: 3, campaign: 3, holder: 2, observe: 2, locks: 2, breakLock: 3 },
 });

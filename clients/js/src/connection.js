@@ -375,7 +375,8 @@ export class Connection {
       const failure = failures.ofSilence(node.url, thrown, exchange.brokenBy);
       exchange.abort("it has failed");
       this.checkOpen(signal);
-      if (!failure.isInDoubt) throw failure;
+      // The write itself has not been sent.
+      if (!failure.isInDoubt || failure.remedy === "avoid") throw Object.assign(failure, { isInDoubt: false });
       return false;
     } finally {
       exchange.end();

@@ -62,11 +62,35 @@ export class Failure {
   }
 }
 
+/** What `fetch` has thrown in a web page of another origin than the node's. */
+export class CrossOriginFailure {
+  /**
+   * @param {Error} cause
+   * @param {string} origin
+   * @param {boolean} isRefused Whether the address is known to answer, and to hide its answers from the page.
+   */
+  constructor(cause, origin, isRefused) {
+    this.cause = cause;
+    this.origin = origin;
+    this.isRefused = isRefused;
+  }
+}
+
+/** @type {(url: string, failure: CrossOriginFailure) => Failure} */
+function ofCrossOrigin(url, { cause, origin, isRefused }) {
+  const advice = `the cluster's setting allowed_origins must have this page's origin, ${origin}`;
+  const text = isRefused
+    ? `${url} answers, but does not let this page read the answer (CORS); ${advice}`
+    : `no answer from ${url}: ${cause.message}; if the node is up, ${advice}`;
+  return new Failure(new errors.Unavailable(text, { cause }), isRefused ? "avoid" : "rest", true);
+}
+
 /**
  * Reads what `fetch` has thrown. Only Node tells why, so in a browser every such request may have been sent.
  * @type {(url: string, thrown: any, brokenBy: string | null) => Failure}
  */
 export function ofSilence(url, thrown, brokenBy) {
+  if (thrown instanceof CrossOriginFailure) return ofCrossOrigin(url, thrown);
   const cause = thrown?.cause?.errors?.[0] ?? thrown?.cause ?? thrown;
   const code = brokenBy ? "" : `${cause?.code} ${cause?.syscall} ${cause?.message === "bad port" ? "BAD_PORT" : ""}`;
   const isLasting = /CERT|UNABLE_TO_|UNKNOWN_CA|WRONG_VERSION|PACKET_LENGTH|BAD_PORT/.test(code);

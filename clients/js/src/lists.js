@@ -5,71 +5,85 @@ import * as checks from "./checks.js";
 import { jsonOf } from "./connection.js";
 import { QuoringError } from "./errors.js";
 import { unknown } from "./failures.js";
+import { following, itemsIn, UNBOUNDED } from "./pages.js";
+import { BOUNDS, boundsOf, SELECTION } from "./ranges.js";
 import { columnsOf, compareNames, Entry } from "./values.js";
 
 /** @typedef {import("./view.js").View} View */
+/** @typedef {import("./connection.js").Query} Query */
+/** @typedef {import("../types.js").Row} Row */
 /** @typedef {import("../types.js").ListOptions & { table?: string, delimiter?: string, all?: boolean }} Options */
 
-const RANGE = ["start", "end", "signal"];
+const RANGE = [...BOUNDS, "signal"];
+const LIST = [...SELECTION, "signal"];
 
 /** @param {string | undefined} table */
 const pathOf = (table) => (table === undefined ? "/kv" : `/data/${checks.segment(table, "a table")}`);
 
 /** @type {(prefix: string, options: Options) => Record<string, string | null>} */
-const rangeOf = (prefix, { start = "", end }) => ({
-  prefix: checks.text(prefix, "the prefix") || null,
-  from: checks.text(start, "start") || null,
-  // A node ignores an empty bound, and a list would then go on to the end of its table.
-  to: end === undefined ? null : checks.name(end, "end"),
-});
+function rangeOf(prefix, options) {
+  const { from, to } = boundsOf(prefix, options);
+  return { prefix: prefix || null, from: from || null, to: to ?? null };
+}
 
-/** @type {(view: View, prefix: string, options: Options, values: boolean) => ReturnType<View["pages"]>} */
+/** @type {(view: View, prefix: string, options: Options, values: boolean) => { path: string, query: Query }} */
 function byName(view, prefix, options, values) {
-  const { table, reverse = false, delimiter, signal } = options;
+  const { table, reverse = false, delimiter } = options;
   const query = {
-    ...rangeOf(prefix, options),
-    ...view.freshness,
     order: "name",
     reverse: checks.flag(reverse, "reverse") ? "true" : null,
     delimiter: delimiter === undefined ? null : checks.name(delimiter, "delimiter"),
     values: `${values}`,
+    ...rangeOf(prefix, options),
+    ...view.freshness,
   };
-  return view.pages(pathOf(table), query, signal);
+  return { path: pathOf(table), query };
 }
 
 /** @type {(view: View, prefix: string, options: Options) => AsyncGenerator<Entry, void>} */
-export async function* list(view, prefix, options) {
-  for await (const page of byName(view, prefix, checks.options(options, [...RANGE, "reverse", "delimiter"]), true)) {
-    for (const cell of page.keys) yield new Entry(cell.key, cell);
-  }
+export function list(view, prefix, options) {
+  return itemsIn(view, options, [...LIST, "delimiter"], () => ({
+    ...byName(view, prefix, options, true),
+    *itemsOf(page) {
+      for (const _ of page.prefixes ?? []) yield null;
+      for (const cell of page.keys) yield new Entry(cell.key, cell);
+    },
+  }));
 }
 
 /** @type {(view: View, prefix: string, options: Options) => AsyncGenerator<string, void>} */
-export async function* keys(view, prefix, options) {
-  checks.options(options, [...RANGE, "reverse", "delimiter", "table"]);
-  for await (const page of byName(view, prefix, options, false)) {
-    /** @type {{ key?: string, row: string }[]} */
-    const items = page.keys ?? page.rows;
-    const names = [...items.map((item) => item.key ?? item.row), ...(page.prefixes ?? [])].sort(compareNames);
-    yield* options.reverse ? names.reverse() : names;
-  }
+export function keys(view, prefix, options) {
+  return itemsIn(view, options, [...LIST, "delimiter", "table"], () => ({
+    ...byName(view, prefix, options, false),
+    itemsOf(page) {
+      /** @type {{ key?: string, row: string }[]} */
+      const items = page.keys ?? page.rows;
+      const names = [...items.map((item) => item.key ?? item.row), ...(page.prefixes ?? [])].sort(compareNames);
+      return options.reverse ? names.reverse() : names;
+    },
+  }));
 }
 
-/**
- * @param {View} view
- * @param {string} table
- * @param {string} prefix
- * @param {Options} options
- * @returns {AsyncGenerator<import("../types.js").Row, void>}
- */
-export async function* rows(view, table, prefix, options) {
-  const selection = { ...checks.options(options, [...RANGE, "reverse"]), table: checks.name(table, "a table") };
-  for await (const page of byName(view, prefix, selection, true)) {
-    for (const { row: name, columns: listed, too_large: isTooLarge } of page.rows) {
-      const columns = isTooLarge ? await readRow(view, table, name, options.signal) : columnsOf(name, listed);
-      if (columns) yield { name, columns };
-    }
-  }
+/** @type {(view: View, table: string, prefix: string, options: Options) => AsyncGenerator<Row, void>} */
+export function rows(view, table, prefix, options) {
+  return itemsIn(view, options, LIST, () => ({
+    ...byName(view, prefix, { ...options, table: checks.name(table, "a table") }, true),
+    *itemsOf(page) {
+      for (const { row: name, columns: listed, too_large: isTooLarge } of page.rows) {
+        if (!isTooLarge) yield { name, columns: columnsOf(name, listed) };
+        else yield readRow(view, table, name, options.signal).then((columns) => columns && { name, columns });
+      }
+    },
+  }));
+}
+
+/** @type {(view: View, options: Options) => AsyncGenerator<string, void>} */
+export function tables(view, options) {
+  return itemsIn(view, options, UNBOUNDED, () => ({
+    path: "/data",
+    query: view.freshness,
+    itemsOf: (page) => following(page.tables, options, (/** @type {string} */ name) => name),
+  }));
 }
 
 /** @type {(view: View, prefix: string, options: Options) => Promise<number>} */
@@ -90,7 +104,7 @@ export async function deleteRange(view, prefix, options) {
   }
   let cursor = null;
   do {
-    /** @type {import("./connection.js").Query} */
+    /** @type {Query} */
     const query = { ...range, all: all ? "true" : null, cursor };
     const answer = await view.find({ method: "DELETE", path, query, isWrite: true, signal }).catch((error) => {
       const saysSo = error instanceof QuoringError && error.mayHaveBeenApplied;

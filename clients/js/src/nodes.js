@@ -5,6 +5,7 @@
 // A client therefore asks a node that keeps it waiting for `/healthz`, and breaks off only if that gets no answer.
 
 import * as checks from "./checks.js";
+import { CrossOriginFailure } from "./failures.js";
 import { now, onAbort } from "./time.js";
 
 /** A node is probed once a request has waited this long, and the node has answered nothing else meanwhile. */
@@ -50,6 +51,8 @@ export class Node {
   isLeft = false;
   /** @type {Set<Exchange>} */
   exchanges = new Set();
+  /** Whether a page of another origin has ever been allowed to read an answer. */
+  hasAllowedPage = false;
   #probeMs = PROBE_MS;
   #isProbing = false;
 
@@ -62,6 +65,9 @@ export class Node {
     this.url = url;
     this.send = send;
     this.cluster = cluster;
+    const origin = globalThis.location?.origin;
+    /** The origin of the web page that this client runs in, unless that is the node's own. */
+    this.page = origin && origin !== new URL(url).origin ? origin : null;
   }
 
   /** Breaks off all exchanges with the node, unless it answers a probe. */
@@ -114,9 +120,38 @@ export class Exchange {
 
   /** @type {(target: string, init: RequestInit) => Promise<Response>} */
   begin(target, init) {
-    const { url, send, cluster } = this.#node;
+    const { url, send, cluster, page } = this.#node;
     if (cluster) init.headers = { ...init.headers, "Quoring-Cluster": cluster };
-    return send(url + target, { ...init, cache: "no-store", redirect: "manual", signal: this.#controller.signal });
+    const { signal } = this.#controller;
+    const response = send(url + target, { ...init, cache: "no-store", redirect: "manual", signal });
+    return page ? this.#acrossOrigins(response, page) : response;
+  }
+
+  /**
+   * A browser reports a refusal by CORS as it reports a node that is down. But only a node that is up answers a request
+   * whose answer the page does not read. Once a node has allowed the page, a proxy's error page is the likelier cause.
+   * @type {(response: Promise<Response>, page: string) => Promise<Response>}
+   */
+  async #acrossOrigins(response, page) {
+    const [node, { url, send }, { signal }] = [this.#node, this.#node, this.#controller];
+    /** @type {(mode: RequestMode) => Promise<boolean>} */
+    async function answers(mode) {
+      try {
+        await send(`${url}/healthz`, { mode, cache: "no-store", signal });
+        return true;
+      } catch {
+        return false;
+      }
+    }
+    try {
+      const readable = await response;
+      node.hasAllowedPage = true;
+      return readable;
+    } catch (thrown) {
+      if (this.brokenBy || /** @type {Error} */ (thrown)?.name !== "TypeError") throw thrown;
+      const isRefused = !node.hasAllowedPage && (await answers("no-cors")) && !(await answers("cors"));
+      throw new CrossOriginFailure(/** @type {Error} */ (thrown), page, isRefused && !this.brokenBy);
+    }
   }
 
   /**

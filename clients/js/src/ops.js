@@ -2,10 +2,12 @@
 
 import * as checks from "./checks.js";
 import { BOUNDS, boundsOf, ListOperation, SELECTION } from "./ranges.js";
-import { decode, encode, JsonValue, stringify, valueMembers } from "./values.js";
+import { namingRow, ROW_CONDITIONAL, RowOperation } from "./rows.js";
+import { decode, encode, JsonValue, Result, stringify, valueMembers } from "./values.js";
 
 /** @typedef {import("../types.js").Key} Key */
 /** @typedef {import("./ranges.js").Options} Selection */
+/** @typedef {import("../types.js").RowConditional} RowConditional */
 
 export const CONDITIONAL = ["version"];
 export const UPDATE = [...CONDITIONAL, "ttl", "lease"];
@@ -47,6 +49,11 @@ export class Operation {
     if (kind === "put" || kind === "append") return stringify({ ...members, ...valueMembers(operand) });
     return stringify(members, { [kind === "add" ? "by" : "patch"]: decode(operand) });
   }
+
+  /** @param {import("./values.js").Members} result */
+  resultOf(result) {
+    return new Result(result);
+  }
 }
 
 export class Condition {
@@ -61,7 +68,10 @@ const onCell = (key, test) => new Condition({ ...naming(checks.key(key)), ...tes
 
 /** @type {(prefix: string, options: Selection, test: Record<string, unknown>) => Condition} */
 const onRange = (prefix, options, test) =>
-  new Condition({ ...boundsOf(prefix, checks.options(options, [...BOUNDS, "table"])), ...test });
+  new Condition({ ...boundsOf(prefix, checks.options(options, [...BOUNDS, "after", "reverse", "table"])), ...test });
+
+/** @type {(table: string, row: string, test: Record<string, unknown>) => Condition} */
+const onRow = (table, row, test) => new Condition({ ...namingRow(table, row), ...test });
 
 export const ops = {
   /** @type {(key: Key) => Operation} */
@@ -114,6 +124,13 @@ export const ops = {
     return merge;
   },
 
+  /** @type {(table: string, row: string, options?: RowConditional & { values?: boolean }) => RowOperation} */
+  row: (table, row, options = {}) =>
+    new RowOperation("get", table, row, checks.options(options, [...ROW_CONDITIONAL, "values"])),
+  /** @type {(table: string, row: string, options?: RowConditional) => RowOperation} */
+  deleteRow: (table, row, options = {}) =>
+    new RowOperation("delete", table, row, checks.options(options, ROW_CONDITIONAL)),
+
   /** @type {(prefix?: string, options?: Selection) => ListOperation} */
   list: (prefix = "", options = {}) => new ListOperation(prefix, checks.options(options, SELECTION), true),
   /** @type {(prefix?: string, options?: Selection) => ListOperation} */
@@ -124,12 +141,18 @@ export const ops = {
     new ListOperation(prefix, { ...checks.options(options, SELECTION), table: checks.name(table, "a table") }, true),
 
   /** @type {(prefix: string, digest: string, options?: Selection) => Condition} */
-  ifDigest: (prefix, digest, options = {}) =>
-    onRange(prefix, options, { digest: checks.text(digest, "a digest", Infinity) }),
+  ifDigest: (prefix, digest, options = {}) => onRange(prefix, options, { digest: checks.digest(digest) }),
   /** @type {(prefix: string, options?: Selection) => Condition} */
   ifEmpty: (prefix, options = {}) => onRange(prefix, options, { exists: false }),
   /** @type {(prefix: string, options?: Selection) => Condition} */
   ifNotEmpty: (prefix, options = {}) => onRange(prefix, options, { exists: true }),
+
+  /** @type {(table: string, row: string, digest: string) => Condition} */
+  ifRowDigest: (table, row, digest) => onRow(table, row, { digest: checks.digest(digest) }),
+  /** @type {(table: string, row: string) => Condition} */
+  ifRowExists: (table, row) => onRow(table, row, { exists: true }),
+  /** @type {(table: string, row: string) => Condition} */
+  ifRowAbsent: (table, row) => onRow(table, row, { exists: false }),
 
   /** @type {(key: Key, version: unknown) => Condition} */
   ifVersion: (key, version) => onCell(key, { version: checks.version(version) }),
@@ -154,3 +177,4 @@ export const ops = {
 // A function of one argument may be a callback, to which a stream's `map` also passes options.
 checks.refuseSurplus(ops, { put: 3, delete: 2, touch: 3, add: 3, append: 3, merge: 3, list: 2, keys: 2, rows: 3 });
 checks.refuseSurplus(ops, { ifVersion: 2, ifValue: 2, ifLock: 3, ifDigest: 3, ifEmpty: 2, ifNotEmpty: 2 });
+checks.refuseSurplus(ops, { row: 3, deleteRow: 3, ifRowDigest: 3, ifRowExists: 2, ifRowAbsent: 2 });

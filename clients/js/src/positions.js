@@ -1,6 +1,7 @@
 // The position of a row on the ring, as the partitioners of a cluster compute it.
 
-import { afterPrefix, endsBy } from "./ranges.js";
+import { afterPrefix } from "./pages.js";
+import { endsBy } from "./ranges.js";
 import { encode } from "./values.js";
 import { MAX_BYTES, xxh3 } from "./xxh3.js";
 

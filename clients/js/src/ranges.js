@@ -1,14 +1,17 @@
 // Ranges of names in transactions, and the operation that lists one.
 
 import * as checks from "./checks.js";
+import { afterPrefix, limitIn, narrowed, PAGE } from "./pages.js";
 import { columnsOf, compareNames, Entry, stringify } from "./values.js";
 
 /** @typedef {import("./values.js").Members} Members */
-/** @typedef {import("../types.js").Selection & { table?: string }} Options */
+/** @typedef {import("../types.js").Selection & { table?: string, delimiter?: string }} Options */
+/** @typedef {import("./pages.js").Bounds & { table?: string }} Bounds */
 /** @typedef {readonly [table: string, row: string, column: string]} Cell */
+/** @typedef {readonly [table: string, row: string, column?: string]} Target A cell, or else a whole row. */
 
 export const BOUNDS = ["start", "end"];
-export const SELECTION = [...BOUNDS, "reverse", "limit"];
+export const SELECTION = [...BOUNDS, "reverse", ...PAGE];
 export const MAX_LIMIT = 10_000;
 
 /** @type {(key: import("../types.js").Key) => Cell} */
@@ -16,25 +19,21 @@ export const cellOf = (key) => (typeof key === "string" ? ["kv", key, "value"] :
 /** @type {(cell: Cell) => import("../types.js").Key} */
 export const keyOf = (cell) => (cell[0] === "kv" && cell[2] === "value" ? cell[1] : cell);
 
-/** @type {(prefix: string) => string | undefined} Returns the first name after all names with a prefix. */
-export function afterPrefix(prefix) {
-  const points = Array.from(prefix, (character) => character.codePointAt(0) ?? 0);
-  while (points.at(-1) === 0x10ffff) points.pop();
-  const last = points.pop();
-  return last === undefined ? undefined : String.fromCodePoint(...points, last === 0xd7ff ? 0xe000 : last + 1);
-}
-
 /** @type {(end: string | undefined, other: string | undefined) => boolean} `undefined` is after all names. */
 export const endsBy = (end, other) => other === undefined || (end !== undefined && compareNames(end, other) <= 0);
 
-/** @type {(prefix: string, options: Options) => Members} Returns the members that name a range in the API. */
-export const boundsOf = (prefix, { table, start, end }) => ({
-  table: table === undefined ? undefined : checks.name(table, "a table"),
-  prefix: checks.text(prefix, "the prefix"),
-  from: start === undefined ? undefined : checks.text(start, "start"),
-  // A node ignores an empty bound.
-  to: end === undefined ? undefined : checks.name(end, "end"),
-});
+/** @type {(prefix: string, options: Options) => Bounds} Returns the members that name a range in the API. */
+export function boundsOf(prefix, options) {
+  const { table, start, end } = options;
+  const bounds = {
+    table: table === undefined ? undefined : checks.name(table, "a table"),
+    prefix: checks.text(prefix, "the prefix"),
+    from: start === undefined ? undefined : checks.text(start, "start"),
+    // A node ignores an empty bound, and a list would then go on to the end of its table.
+    to: end === undefined ? undefined : checks.name(end, "end"),
+  };
+  return narrowed(bounds, options);
+}
 
 /** The flat keys, or the rows of a table, that begin at `from` and end before `to`. */
 export class Range {
@@ -46,8 +45,13 @@ export class Range {
     this.to = endsBy(to, end) ? to : end;
   }
 
-  /** @param {Cell} cell */
-  has([table, row, column]) {
+  /** @type {(table: string, row: string) => Range} */
+  static ofRow(table, row) {
+    return new Range({ table, from: row, to: `${row}\0` });
+  }
+
+  /** @param {Target} target A row counts if the range may have one of its cells. */
+  has([table, row, column = "value"]) {
     const isOfTable = this.table === undefined ? table === "kv" && column === "value" : table === this.table;
     return isOfTable && compareNames(this.from, row) <= 0 && !endsBy(this.to, row);
   }
@@ -68,10 +72,10 @@ export class ListOperation {
    * @param {boolean} values
    */
   constructor(prefix, options, values) {
-    const { reverse = false, limit } = options;
+    const { reverse = false } = options;
     this.bounds = boundsOf(prefix, options);
     this.reverse = checks.flag(reverse, "reverse");
-    this.limit = limit === undefined ? undefined : Number(checks.integer(limit, "limit", 1n, BigInt(MAX_LIMIT)));
+    this.limit = limitIn(options, MAX_LIMIT);
     this.values = values;
   }
 
@@ -87,6 +91,11 @@ export class ListOperation {
         ? { name: item.key, columns: new Map([["value", new Entry(item.key, item)]]) }
         : { name: item.row, columns: columnsOf(item.row, item.columns) },
     );
+  }
+
+  /** @param {Members} result */
+  resultOf(result) {
+    return { items: this.itemsOf(this.rowsIn(result)), digest: result.digest, more: result.more };
   }
 
   /** @type {(rows: import("../types.js").Row[]) => any[]} Returns the names, entries or rows that were asked for. */

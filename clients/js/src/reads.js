@@ -8,14 +8,17 @@ import { Condition, ops } from "./ops.js";
 import { keyOf, Range } from "./ranges.js";
 import { MAX_RANGES } from "./source.js";
 import { MAX_TRANSACTION_ITEMS } from "./transactions.js";
+import { columnsOf } from "./values.js";
 
 /** @typedef {import("./ranges.js").Cell} Cell */
 /** @typedef {import("./ranges.js").ListOperation} ListOperation */
+/** @typedef {import("./ranges.js").Target} Target */
+/** @typedef {import("./rows.js").RowOperation} RowOperation */
 /** @typedef {import("../types.js").Entry} Stored */
 /** @typedef {import("../types.js").Row} Row */
 
-/** @type {(cell: Cell) => string} */
-export const idOf = (cell) => JSON.stringify(cell);
+/** @type {(target: Target) => string} */
+export const idOf = (target) => JSON.stringify(target);
 
 /** @type {(cells: { cell: Cell, version: bigint }[], ranges: { condition: Condition }[]) => Condition[]} */
 const conditionsOn = (cells, ranges) => [
@@ -45,10 +48,10 @@ export class Reads {
     this.#source = source;
   }
 
-  /** @type {(written: Cell[]) => Condition[]} Returns the conditions that a commit of these cells makes false. */
+  /** @type {(written: Target[]) => Condition[]} Returns the conditions that a commit of these makes false. */
   changedBy(written) {
     const ids = new Set(written.map(idOf));
-    const cells = this.#single.filter(({ cell }) => ids.has(idOf(cell)));
+    const cells = this.#single.filter(({ cell }) => ids.has(idOf(cell)) || ids.has(idOf([cell[0], cell[1]])));
     const ranges = this.#ranges.filter(({ range }) => written.some((cell) => range.has(cell)));
     return conditionsOn(cells, ranges);
   }
@@ -76,10 +79,11 @@ export class Reads {
     return entry;
   }
 
-  /** @param {ListOperation} list */
-  list(list) {
-    const rows = this.#lists.get(list.toText()) ?? this.#fetchRows(list);
-    this.#lists.set(list.toText(), rows);
+  /** @type {(read: ListOperation | RowOperation) => Promise<Row[]>} A row is read as a range with only its name. */
+  range(read) {
+    const text = read.toText();
+    const rows = this.#lists.get(text) ?? (read.kind === "list" ? this.#fetchList(read) : this.#fetchRow(read));
+    this.#lists.set(text, rows);
     return rows;
   }
 
@@ -94,12 +98,24 @@ export class Reads {
   }
 
   /** @param {ListOperation} list */
-  async #fetchRows(list) {
-    const result = await this.#source.list(list);
+  async #fetchList(list) {
+    const result = await this.#source.range(list);
     const [rows, range] = [list.rowsIn(result), new Range(list.bounds)];
     if (result.more && list.reverse) range.from = rows[rows.length - 1].name;
     else if (result.more) range.to = `${rows[rows.length - 1].name}\0`;
+    return this.#acceptRange(range, new Condition({ ...list.bounds, digest: result.digest }), rows, list.values);
+  }
 
+  /** @param {RowOperation} read */
+  async #fetchRow(read) {
+    const [{ table, row }, { columns, digest }] = [read, await this.#source.range(read)];
+    const condition = columns ? ops.ifRowDigest(table, row, digest) : ops.ifRowAbsent(table, row);
+    const rows = columns ? [{ name: row, columns: columnsOf(row, columns) }] : [];
+    return this.#acceptRange(Range.ofRow(table, row), condition, rows, true);
+  }
+
+  /** @type {(range: Range, condition: Condition, rows: Row[], hasValues: boolean) => Row[]} */
+  #acceptRange(range, condition, rows, hasValues) {
     /** @type {Map<string, { cell: Cell, version: bigint, entry?: Stored }>} */
     const found = new Map();
     for (const [id, { cell }] of this.#seen) if (range.has(cell)) found.set(id, { cell, version: 0n });
@@ -111,12 +127,10 @@ export class Reads {
       }
     }
     const ranges = this.#ranges.filter((other) => !range.contains(other.range));
-    if (!ranges.some((other) => other.range.contains(range))) {
-      ranges.push({ range, condition: new Condition({ ...list.bounds, digest: result.digest }) });
-    }
+    if (!ranges.some((other) => other.range.contains(range))) ranges.push({ range, condition });
     const single = this.#single.filter(({ cell }) => !range.has(cell));
     this.#accept([...found.values()], single, ranges);
-    for (const [id, { entry }] of found) if (entry && list.values) this.#entries.set(id, entry);
+    for (const [id, { entry }] of found) if (entry && hasValues) this.#entries.set(id, entry);
     return rows;
   }
 
@@ -134,9 +148,9 @@ export class Reads {
     }
     if (changed) this.conflict ??= new Conflict(`the cell ${idOf(changed.cell)} has changed between two reads`);
     if (this.conflict) throw this.conflict;
-    if (ranges.length > MAX_RANGES) throw new RangeError(`a function may read ${MAX_RANGES} ranges`);
+    if (ranges.length > MAX_RANGES) throw new RangeError(`a function may read ${MAX_RANGES} ranges and rows`);
     if (single.length + ranges.length > MAX_TRANSACTION_ITEMS) {
-      throw new RangeError(`a function may read ${MAX_TRANSACTION_ITEMS} cells and ranges; a list counts as one`);
+      throw new RangeError(`a function may read ${MAX_TRANSACTION_ITEMS} cells and ranges; a list or a row is one`);
     }
     for (const seen of found) this.#seen.set(idOf(seen.cell), seen);
     [this.#single, this.#ranges] = [single, ranges];

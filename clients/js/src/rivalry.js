@@ -20,7 +20,8 @@ const TURN_MS = 100;
 const HOLD_MS = 500;
 
 /** @type {(condition: Condition) => string} Names the key or the range of a condition. */
-const subjectOf = ({ members }) => JSON.stringify({ ...members, version: undefined, digest: undefined });
+const subjectOf = ({ members }) =>
+  JSON.stringify({ ...members, version: undefined, digest: undefined, exists: undefined });
 /** @type {(condition: Condition) => string} Ranges with other bounds may overlap a range. */
 const withoutBounds = ({ members }) => subjectOf({ members: { ...members, from: undefined, to: undefined } });
 

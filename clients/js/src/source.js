@@ -6,15 +6,17 @@
 import { get } from "./cells.js";
 import { QuoringError } from "./errors.js";
 import { isPassing } from "./failures.js";
-import { ops } from "./ops.js";
+import { Operation, ops } from "./ops.js";
 import { keyOf } from "./ranges.js";
 import { MAX_TRANSACTION_ITEMS, outcomesOfTxn } from "./transactions.js";
 import { Entry } from "./values.js";
 
 /** @typedef {import("./ranges.js").ListOperation} ListOperation */
-/** @typedef {import("./ops.js").Operation | ListOperation} Read */
+/** @typedef {import("./rows.js").RowOperation} RowOperation */
+/** @typedef {Operation | ListOperation | RowOperation} Read */
 /** @typedef {import("./values.js").Members} Members */
 
+/** A whole row counts as a range. */
 export const MAX_RANGES = 100;
 
 export class Source {
@@ -43,8 +45,8 @@ export class Source {
     if (this.#requests > 1 || this.#wanted.size) {
       // A reader that follows changing names may come back to those of earlier runs.
       const both = new Map([...this.#wanted, ...this.#asked]);
-      const lists = [...both.values()].filter(({ kind }) => kind === "list").length;
-      this.#wanted = !hadWrites && both.size <= MAX_TRANSACTION_ITEMS && lists <= MAX_RANGES ? both : this.#asked;
+      const ranges = [...both.values()].filter((read) => !(read instanceof Operation)).length;
+      this.#wanted = !hadWrites && both.size <= MAX_TRANSACTION_ITEMS && ranges <= MAX_RANGES ? both : this.#asked;
     }
     [this.#asked, this.#fetched, this.#requests, this.#usesFetched] = [new Map(), new Map(), 0, false];
     if (!this.#wanted.size || this.#wanted.size > MAX_TRANSACTION_ITEMS) return;
@@ -74,10 +76,10 @@ export class Source {
     this.#asked.set(JSON.stringify(cell), ops.get(cell));
   }
 
-  /** @type {(list: ListOperation) => Promise<Members>} */
-  async list(list) {
+  /** @type {(read: ListOperation | RowOperation) => Promise<Members>} A missing row has no members. */
+  async range(read) {
     /** @type {[string, Read][]} */
-    const reads = [[list.toText(), list]];
+    const reads = [[read.toText(), read]];
     return (this.#lookUp(reads) ?? (await this.#send(reads)))[0] ?? {};
   }
 

@@ -6,12 +6,15 @@ import { BatchFailed, LeaseLost, QuoringError } from "./errors.js";
 import { Failure, isLeaseGone, ofProblem } from "./failures.js";
 import { Condition, Operation } from "./ops.js";
 import { cellOf, ListOperation, Range } from "./ranges.js";
-import { encode, Result, stringify } from "./values.js";
+import { RowOperation } from "./rows.js";
+import { encode, stringify } from "./values.js";
 
 /** @typedef {import("./view.js").View} View */
 /** @typedef {import("./connection.js").Request} Request */
 /** @typedef {import("../types.js").WriteOptions} WriteOptions */
 /** @typedef {import("./values.js").Members} Members */
+/** @typedef {import("./values.js").Result} Result */
+/** @typedef {Operation | RowOperation} Step What a batch takes. */
 
 const MAX_BODY_BYTES = 32 << 20;
 export const MAX_BATCH_OPERATIONS = 10_000;
@@ -40,30 +43,32 @@ export const ofLease = (error) =>
     ? Object.assign(new LeaseLost(error.message), error, { name: "LeaseLost" })
     : error;
 
-/** @type {(view: View, items: unknown[], wanted: string) => Operation[]} */
+/** @type {(view: View, items: unknown[], wanted: string) => Step[]} */
 function operationsIn(view, items, wanted) {
   return items.map((item) => {
+    if (item instanceof RowOperation) return item;
     if (!(item instanceof Operation)) throw checks.wrongType("each item", `${wanted} from ops`, item);
     checks.size(item.operand, view.connection.maxValue);
     return item;
   });
 }
 
-/** @type {(view: View, request: Request, operations: Operation[], options: WriteOptions) => Request} */
+/** @type {(view: View, request: Request, operations: Step[], options: WriteOptions) => Request} */
 function keyedIfWrite(view, request, operations, options) {
   // A key would make a snapshot leave a record.
   if (operations.every(({ kind }) => kind === "get")) return { ...request, signal: options.signal };
-  request.hasLease = operations.some((operation) => "lease" in operation.options);
+  request.hasLease = operations.some((operation) => operation instanceof Operation && "lease" in operation.options);
   request.hasRandomKey = options.idempotencyKey === undefined;
   return view.connection.keyed(request, options);
 }
 
-/** @type {(operations: (Operation | ListOperation)[]) => string} */
+/** @type {(operations: (Step | ListOperation)[]) => string} */
 const textOf = (operations) => `[${operations.map((operation) => operation.toText()).join(",")}]`;
 
-/** @type {(item: Condition | Operation | ListOperation) => string | Range | null} A lease's row is not known. */
+/** @type {(item: Condition | Step | ListOperation) => string | Range | null} A lease's row is not known. */
 function placeOf(item) {
   if (item instanceof ListOperation) return new Range(item.bounds);
+  if (item instanceof RowOperation) return item.row;
   if (item instanceof Operation) return (item.options.lease ?? "keep") === "keep" ? cellOf(item.key)[1] : null;
   const members = /** @type {Members} */ (item.members);
   return members.lease ? null : (members.key ?? members.row ?? new Range(members));
@@ -71,16 +76,13 @@ function placeOf(item) {
 
 /** @type {(view: View, items: unknown[], options: WriteOptions) => Promise<any>} Each item implies its result. */
 export async function txn(view, items, options) {
-  const operations = items.filter((item) => !(item instanceof Condition));
-  return (await outcomesOfTxn(view, items, options)).map((result, index) => {
-    const list = operations[index];
-    if (!result || !(list instanceof ListOperation)) return result && new Result(result);
-    return { items: list.itemsOf(list.rowsIn(result)), digest: result.digest, more: result.more };
-  });
+  const operations = /** @type {(Step | ListOperation)[]} */ (items.filter((item) => !(item instanceof Condition)));
+  const outcomes = await outcomesOfTxn(view, items, options);
+  return outcomes.map((result, index) => result && operations[index].resultOf(result));
 }
 
 /**
- * Returns the JSON of each operation's result, and `null` for a missing cell.
+ * Returns the JSON of each operation's result, and `null` for a missing cell or row.
  * @type {(view: View, items: unknown[], options: WriteOptions) => Promise<(Members | null)[]>}
  */
 export async function outcomesOfTxn(view, items, options) {
@@ -88,13 +90,13 @@ export async function outcomesOfTxn(view, items, options) {
     throw new RangeError(`a transaction has ${items.length} items, and may have ${MAX_TRANSACTION_ITEMS}`);
   }
   const conditions = items.flatMap((item) => (item instanceof Condition ? [item] : []));
-  const operations = /** @type {(Operation | ListOperation)[]} */ (items.filter((it) => !(it instanceof Condition)));
+  const operations = /** @type {(Step | ListOperation)[]} */ (items.filter((it) => !(it instanceof Condition)));
   const others = operations.filter((item) => !(item instanceof ListOperation));
-  const onCells = operationsIn(view, others, "a condition or an operation");
+  const steps = operationsIn(view, others, "a condition or an operation");
   const text = `{"if":[${conditions.map(({ members }) => stringify(members)).join(",")}],"then":${textOf(operations)}}`;
   const request = { ...jsonRequest("POST", "/txn", text), places: [...conditions, ...operations].map(placeOf) };
   try {
-    const answer = await view.send(keyedIfWrite(view, request, onCells, options));
+    const answer = await view.send(keyedIfWrite(view, request, steps, options));
     /** @type {Members[]} */
     const results = jsonOf(answer).results;
     return results.map((result) => (result.status === 200 ? result : null));
@@ -110,14 +112,14 @@ export async function outcomesOfTxn(view, items, options) {
 const isRecorded = (result) => !(result instanceof Failure) || [409, 412, 424].includes(result.error.status ?? 0);
 
 /**
- * Returns the JSON or the error of each operation, and `null` for a missing cell.
+ * Returns the JSON or the error of each operation, and `null` for a missing cell or row.
  * @type {(view: View, items: unknown[], options: WriteOptions) => Promise<(Members | QuoringError | null)[]>}
  */
 export async function outcomesOfBatch(view, items, options) {
   if (items.length > MAX_BATCH_OPERATIONS) {
     throw new RangeError(`a batch has ${items.length} operations, and may have ${MAX_BATCH_OPERATIONS}`);
   }
-  const operations = operationsIn(view, items, "an operation on a cell");
+  const operations = operationsIn(view, items, "an operation on a cell or a row");
   const request = keyedIfWrite(view, jsonRequest("POST", "/batch", textOf(operations)), operations, options);
   /** @type {(Members | Failure | null)[]} */
   let latest = [];
@@ -150,7 +152,8 @@ export async function outcomesOfBatch(view, items, options) {
 /** @type {(view: View, items: unknown[], options: WriteOptions) => Promise<(Result | null)[]>} */
 export async function batch(view, items, options) {
   const outcomes = await outcomesOfBatch(view, items, options);
-  const results = outcomes.map((cell) => (cell instanceof QuoringError ? cell : cell && new Result(cell)));
+  const steps = /** @type {Step[]} */ (items);
+  const results = outcomes.map((it, index) => (it instanceof QuoringError ? it : it && steps[index].resultOf(it)));
   const failed = results.flatMap((result) => (result instanceof QuoringError ? [result] : []));
   if (!failed.length) return /** @type {(Result | null)[]} */ (results);
   const first = failed.find(({ status }) => status !== 424) ?? failed[0];

@@ -67,13 +67,15 @@ export class View {
    * @param {string} path
    * @param {Query} query
    * @param {AbortSignal} [signal]
+   * @param {() => number | null} [size] Tells the limit of the next page, if not that of the query.
    * @returns {AsyncGenerator<import("./values.js").Members, void>}
    */
-  async *pages(path, query, signal) {
+  async *pages(path, query, signal, size) {
     let cursor = null;
     do {
+      const limit = size?.() ?? query.limit;
       /** @type {Answer | null} */
-      const answer = await this.find({ method: "GET", path, query: { ...query, cursor }, signal });
+      const answer = await this.find({ method: "GET", path, query: { ...query, limit, cursor }, signal });
       if (!answer) return;
       const page = jsonOf(answer);
       yield page;

@@ -1,19 +1,31 @@
-// The writes that a function has buffered for one cell, and how the cell looks after them.
+// The writes that a function has buffered, and how cells and rows look after them.
 
 import { Refused } from "./errors.js";
-import { Entry, encode } from "./values.js";
+import { mergePatch } from "./merge.js";
+import { cellOf } from "./ranges.js";
+import { compareNames, Entry, encode } from "./values.js";
 
 /** @typedef {import("./ops.js").Operation} Operation */
 /** @typedef {import("../types.js").Entry} Stored */
+/** @typedef {import("../types.js").Row} Row */
+/** @typedef {{ writes: Operation[][], deleted: Set<string> }} Own The written cells and deleted rows of a range. */
 
 const INTEGER = /^[ \t\n\f\r]*[+-]?\d+[ \t\n\f\r]*$/;
+/** @type {Record<string, string | undefined>} Those of the cells that updates create. */
+const CONTENT_TYPES = { add: "text/plain", merge: "application/json" };
 
 /** @type {(write: Operation) => boolean} Whether a write makes the earlier value irrelevant. */
-export const replaces = ({ kind }) => kind === "put" || kind === "delete";
+const replaces = ({ kind }) => kind === "put" || kind === "delete";
 
-/** @type {(writes: Operation[], write: Operation) => Operation[]} An `add` stays, because it may be refused. */
-export const followedBy = (writes, write) =>
-  replaces(write) && writes.every(({ kind }) => kind !== "add") ? [write] : [...writes, write];
+/** @type {(writes: Operation[]) => boolean} Such writes count even if their result is overwritten. */
+export const mayBeRefused = (writes) => writes.some(({ kind }) => kind === "add" || kind === "merge");
+
+/** @type {(writes: Operation[]) => boolean} Whether the cell after these writes depends on the stored one. */
+export const needStored = (writes) =>
+  !writes[0] || !replaces(writes[0]) || writes.some(({ options }) => Object.values(options).includes("keep"));
+
+/** @type {(writes: Operation[], write: Operation) => Operation[]} */
+export const followedBy = (writes, write) => (replaces(write) && !mayBeRefused(writes) ? [write] : [...writes, write]);
 
 /**
  * Adds a put that leaves the cell with the TTL and the lease that the function has seen or set.
@@ -26,7 +38,7 @@ export function keepingLifetime(writes, put, wasRead) {
   let exists = at >= 0 ? writes[at].kind === "put" : wasRead;
   const touches = [];
   for (const write of writes.slice(at + 1)) {
-    if (write.kind === "add" && !exists && write.options.ttl) put.options = { ttl: write.options.ttl };
+    if (write.kind !== "touch" && !exists && write.options.ttl) put.options = { ttl: write.options.ttl };
     if (write.kind !== "touch") exists = true;
     else if (exists) touches.push(write);
   }
@@ -49,6 +61,11 @@ function valueAfter(before, write) {
     const why = number === null ? "the value is no integer" : `the sum ${sum} is not from ${min} to ${max}`;
     throw Object.assign(new Refused(why), { failed: write });
   }
+  if (kind === "merge") {
+    const text = mergePatch(before, operand);
+    if (text === null) throw Object.assign(new Refused("the value is no JSON"), { failed: write });
+    return encode(text);
+  }
   if (kind === "put" || !before) return operand;
   const value = new Uint8Array(before.length + operand.length);
   value.set(before);
@@ -70,7 +87,7 @@ export function entryAfter(row, stored, writes, hasValue) {
   /** @type {Partial<Stored> | null} */
   let entry = stored;
   for (const write of writes) {
-    const { kind, options, contentType = kind === "add" ? "text/plain" : null } = write;
+    const { kind, options, contentType = CONTENT_TYPES[write.kind] ?? null } = write;
     if (kind === "delete") entry = null;
     else if (kind === "touch") entry &&= { ...entry, expiresAt: expiryOf(options) };
     else {
@@ -82,4 +99,30 @@ export function entryAfter(row, stored, writes, hasValue) {
     }
   }
   return entry && Object.assign(new Entry(row, {}), entry, { value: entry.value?.slice() });
+}
+
+/**
+ * Yields the rows of a range in order, with the function's writes on top of the stored ones.
+ * @type {(stored: Row[], own: Own, hasValues: boolean, reverse?: boolean) => Generator<Row, undefined>}
+ */
+export function* rowsAfter(stored, own, hasValues, reverse = false) {
+  /** @type {Map<string, Map<string, { before?: Stored, writes?: Operation[] }>>} */
+  const merged = new Map();
+  for (const { name, columns } of stored) {
+    merged.set(name, new Map(Array.from(columns, ([column, before]) => [column, { before }])));
+  }
+  for (const writes of own.writes) {
+    const [, name, column] = cellOf(writes[0].key);
+    const cells = merged.get(name) ?? new Map();
+    merged.set(name, cells.set(column, { ...cells.get(column), writes }));
+  }
+  for (const [name, cells] of [...merged].sort(([one], [other]) => compareNames(one, other) * (reverse ? -1 : 1))) {
+    const columns = new Map();
+    for (const [column, { before = null, writes }] of cells) {
+      const entry = (writes || !own.deleted.has(name)) && entryAfter(name, before, writes ?? [], hasValues);
+      if (entry) columns.set(column, entry);
+    }
+    if (columns.size) yield { name, columns };
+  }
+  return undefined;
 }

@@ -9,6 +9,9 @@ const VALUE = new Uint8Array(256).fill(120);
 const trueNow = Date.now;
 const bytesOf = (value) => Buffer.from(value, "latin1");
 const shown = (bytes) => bytes && Buffer.from(bytes).toString("latin1");
+const shownRow = (columns) =>
+  columns ? Object.fromEntries(Array.from(columns, ([name, { value }]) => [name, shown(value)])) : null;
+const shownValues = (entries) => entries.map((entry) => shown(entry?.value ?? null));
 
 let db, server, watch, mirror, registration, held, observer;
 
@@ -30,15 +33,25 @@ function transact({ steps, fenced }) {
 
 async function takeSteps(tx, steps, run) {
   const seen = [];
-  for (const { do: step, key, value, prefix, limit, reverse, ttl, runs, count, steps: inner } of steps) {
+  for (const { do: step, key, value, prefix, limit, after, reverse, ttl, runs, count, ...rest } of steps) {
+    const { table, row, column, keys, patch, steps: inner } = rest;
+    const outside = (key) => run <= runs && (value === null ? db.delete(key) : db.put(key, bytesOf(value)));
     if (step === "stop_at" && seen.at(-1).length >= count) break;
     await {
       get: async () => seen.push(shown((await tx.get(key))?.value ?? null)),
-      list: async () => seen.push((await tx.list(prefix, { limit, reverse })).map((it) => [it.key, shown(it.value)])),
-      put: () => tx.put(key, bytesOf(value), { ttl: ttl && ttl * 1000 }),
+      get_many: async () => seen.push(shownValues(await tx.getMany(keys))),
+      row: async () => seen.push(shownRow(await tx.row(table, row))),
+      async list() {
+        seen.push((await tx.list(prefix, { limit, after, reverse })).map((it) => [it.key, shown(it.value)]));
+      },
+      put: () => tx.put(key, bytesOf(value), { ttl: typeof ttl === "number" ? ttl * 1000 : ttl }),
+      put_cell: () => tx.put([table, row, column], bytesOf(value)),
+      merge: () => tx.merge(key, patch),
+      delete_row: () => tx.deleteRow(table, row),
       delete: () => tx.delete(key),
       increment: async () => tx.put(key, `${((await tx.get(key))?.number ?? 0n) + 1n}`),
-      outside: () => run <= runs && (value === null ? db.delete(key) : db.put(key, bytesOf(value))),
+      outside: () => outside(key),
+      outside_cell: () => outside([table, row, column]),
       nested: () => run <= runs && transact({ steps: inner }),
       stop_at() {},
       compare() {
@@ -84,10 +97,29 @@ const calls = {
     }
     return Promise.all(functions.map(repeat));
   },
-  async list({ prefix }) {
+  async list({ prefix, limit, after, reverse }) {
     const keys = [];
-    for await (const { key } of db.list(prefix)) keys.push(key);
+    for await (const { key } of db.list(prefix, { limit, after, reverse })) keys.push(key);
     return keys;
+  },
+  async rows({ table, limit, after, reverse }) {
+    const names = [];
+    for await (const { name } of db.rows(table, "", { limit, after, reverse })) names.push(name);
+    return names;
+  },
+  get_many: async ({ keys }) => shownValues(await db.getMany(keys)),
+  async write_row({ table, row, columns }) {
+    const values = Object.entries(columns).map(([name, value]) => [name, value === null ? null : bytesOf(value)]);
+    await db.writeRow(table, row, new Map(values));
+  },
+  async row_batch({ table, row }) {
+    const [found] = await db.batch(ops.row(table, row), ops.deleteRow(table, row));
+    return shownRow(found?.columns);
+  },
+  async row_txn({ table, row, exists }) {
+    const condition = (exists ? ops.ifRowExists : ops.ifRowAbsent)(table, row);
+    const [found] = await db.txn(condition, ops.row(table, row), ops.deleteRow(table, row));
+    return shownRow(found?.columns);
   },
   async watch({ prefix }) {
     watch = db.watch({ prefix });
