@@ -92,14 +92,17 @@ class Transaction(_Facade[AsyncTransaction]):
 
     get = _blocking(AsyncTransaction.get)
     get_many = _blocking(AsyncTransaction.get_many)
+    row = _blocking(AsyncTransaction.row)
     list = _blocking(AsyncTransaction.list)
     keys = _blocking(AsyncTransaction.keys)
     rows = _blocking(AsyncTransaction.rows)
     put = _buffering(AsyncTransaction.put)
     delete = _buffering(AsyncTransaction.delete)
+    delete_row = _buffering(AsyncTransaction.delete_row)
     touch = _buffering(AsyncTransaction.touch)
     add = _buffering(AsyncTransaction.add)
     append = _buffering(AsyncTransaction.append)
+    merge = _buffering(AsyncTransaction.merge)
 
 
 class _Stopped(Exception):
@@ -277,6 +280,7 @@ class Client(_Entered[AsyncClient]):
     session = _converted(AsyncClient.session, _view)
 
     get = _blocking(AsyncClient.get)
+    get_many = _blocking(AsyncClient.get_many)
     put = _blocking(AsyncClient.put)
     create = _blocking(AsyncClient.create)
     update = _blocking(AsyncClient.update)

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Literal
 
 from . import _checks, _failures, ops
-from ._connection import Request, garbled, parse
+from ._connection import Query, Request, garbled, parse
 from ._runtime import Response
 from ._slots import slot_headers
 from ._transactions import MAX_BATCH_OPERATIONS, Transactions, json_request, note_lease, of_lease
-from ._values import Cell, Duration, Entry, Key, Members, Result, Value, entry_of, value_members
+from ._values import Cell, Duration, Entry, Key, Members, Result, Value, columns_in, entry_of, value_members
 from ._waiting import until_changed
 from .errors import BatchFailed, Conflict, Gone, QuoringError, Refused, TooLarge
 from .ops import Operation
@@ -50,9 +51,9 @@ class Cells(Transactions):
     async def _write(self, operation: Operation, idempotency_key: str | None, wants_slot: bool = True) -> Result | None:
         """Applies one operation. Returns `None` if it needs a cell that is missing."""
         _checks.size(operation.operand, self._max_value)
-        if _may_be_cleaned(operation.key):
-            return await self._in_body(operation, idempotency_key)
         kind, options = operation.kind, operation.options
+        if _may_be_cleaned(operation.key) or options.get("ttl") == "keep":
+            return await self._in_body(operation, idempotency_key)
         request = Request(_METHODS.get(kind, "PATCH"), _checks.path_of(operation.key), options, operation.operand)
         if kind in ("add", "append", "merge"):
             request.query = {"op": kind, **options}
@@ -90,8 +91,8 @@ class Cells(Transactions):
         return result
 
     async def _in_body(self, operation: Operation, idempotency_key: str | None) -> Result | None:
-        """Sends an operation whose names a proxy might change in a path."""
-        if "lease" in operation.options:
+        """Sends an operation whose names a proxy might change in a path, or which only a transaction can apply."""
+        if "lease" in operation.options or operation.options.get("ttl") == "keep":
             return (await self.txn(operation, idempotency_key=idempotency_key))[0]
         try:
             return (await self.batch(operation, idempotency_key=idempotency_key))[0]
@@ -120,13 +121,20 @@ class Cells(Transactions):
             entry.staleness = int(found.headers["Quoring-Staleness-Ms"]) / 1000
         return entry
 
+    async def get_many(self, *keys: Key) -> list[Entry | None]:
+        """Works as `get` for up to 1,000 keys, in one request and at one instant. The read is linearizable."""
+        gets = [ops.get(key) for key in keys]
+        results = await self._txn(gets, None) if gets else []
+        names = (get.key if isinstance(get.key, str) else get.key.row for get in gets)
+        return [entry_of(name, it) if it["status"] == 200 else None for name, it in zip(names, results, strict=True)]
+
     async def put(
         self,
         key: Key,
         value: Value,
         *,
         version: int | None = None,
-        ttl: Duration | None = None,
+        ttl: Duration | Literal["keep"] | None = None,
         expires_at: datetime | None = None,
         lease: str | None = None,
         content_type: str | None = None,
@@ -135,7 +143,8 @@ class Cells(Transactions):
         """Writes a value, and returns its version.
 
         With `version`, the call raises `Conflict` unless the cell has that version; 0 stands for an absent cell.
-        `lease` is the id of a lease, or `"keep"` to leave the cell with the lease that it has.
+        `lease` is the id of a lease, or `"keep"` to leave the cell with the lease that it has. Likewise,
+        `ttl="keep"` leaves it with its expiry.
         """
         put = ops.put(
             key, value, version=version, ttl=ttl, expires_at=expires_at, lease=lease, content_type=content_type
@@ -162,7 +171,7 @@ class Cells(Transactions):
         value: Value,
         *,
         version: int,
-        ttl: Duration | None = None,
+        ttl: Duration | Literal["keep"] | None = None,
         lease: str | None = None,
         content_type: str | None = None,
         idempotency_key: str | None = None,
@@ -235,15 +244,21 @@ class Cells(Transactions):
         response = await until_changed(self._connection, _checks.path_of(checked), _checks.version(version), seconds)
         return _entry(checked, response) if response else None
 
-    async def row(self, table: str, row: str) -> dict[str, Entry] | None:
-        """Returns the columns of a row at one instant, or `None`. A row beyond 64 MiB is read in several pages."""
+    async def row(
+        self, table: str, row: str, *, limit: int | None = None, after: str | None = None
+    ) -> dict[str, Entry] | None:
+        """Returns the columns of a row at one instant, or `None`. A row beyond 64 MiB is read in several pages.
+
+        With `limit` or `after`, it lists a page of the columns by name, and returns `None` if that is empty.
+        """
         path, row = row_path(table, row), _checks.name(row, "a row")
-        try:
-            response = await self._find(Request("GET", path, self._freshness))
-            pages: list[Members] = [parse(response)] if response else []
-        except TooLarge:
-            pages = [page async for page in self._pages(path, {"limit": 10_000, **self._freshness})]
-        return {name: entry_of(row, cell) for page in pages for name, cell in page["columns"].items()} or None
+        if limit is None and after is None:
+            with contextlib.suppress(TooLarge):
+                response = await self._find(Request("GET", path, self._freshness))
+                return (response and columns_in(row, parse(response))) or None
+        query: Query = {"limit": _checks.MAX_RANGE_CELLS, **self._freshness}
+        pages = self._following(path, query, limit, after, lambda page: columns_in(row, page))
+        return {name: entry async for columns in pages for name, entry in columns} or None
 
     async def write_row(
         self,

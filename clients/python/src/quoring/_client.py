@@ -22,7 +22,7 @@ from ._nodes import parse_urls
 from ._registration import AsyncRegistration
 from ._runtime import Response, Runtime
 from ._tx import AsyncTransaction
-from ._values import Cell, Duration, Holder, Key, LeaseInfo, Value
+from ._values import Cell, Duration, Holder, Key, LeaseInfo, Members, Value
 from ._view import Session
 from ._waiting import until_changed
 from ._watch import AsyncWatch
@@ -232,11 +232,15 @@ class AsyncClient(Lists):
             info.locks += page.get("locks", [])
         return info
 
-    async def leases(self) -> AsyncIterator[LeaseInfo]:
-        """Yields the leases of this client's token. Root gets all."""
-        async for page in self._origin._pages("/leases", {}):
-            for lease in page["leases"]:
-                yield LeaseInfo(lease["id"], lease["expires_in_ms"] / 1000)
+    async def leases(self, *, limit: int | None = None, after: str | None = None) -> AsyncIterator[LeaseInfo]:
+        """Yields the leases of this client's token, by id. Root gets all. It has pages as `list` does."""
+
+        def by_id(page: Members) -> dict[str, Members]:
+            return {lease["id"]: lease for lease in page["leases"]}
+
+        async for leases in self._origin._following("/leases", {}, limit, after, by_id):
+            for lease, members in leases:
+                yield LeaseInfo(lease, members["expires_in_ms"] / 1000)
 
     def _contender(self, name: str, value: str, ttl: Duration, wait: Duration | None) -> Contender:
         name = _checks.name(name, "the name of a lock")
@@ -304,11 +308,18 @@ class AsyncClient(Lists):
             known = holder.token if holder else 0
             holder = _holder(name, await until_changed(self._connection, lock_path(name), known, math.inf))
 
-    async def locks(self, prefix: str = "") -> AsyncIterator[Holder]:
-        """Yields the holders of the locks whose names have this prefix."""
-        async for page in self._origin._pages("/locks", {"prefix": _checks.text(prefix, "prefix") or None}):
-            for lock in page["locks"]:
-                yield Holder(lock["name"], lock["token"], lock["value"], lock["waiting"])
+    async def locks(
+        self, prefix: str = "", *, limit: int | None = None, after: str | None = None
+    ) -> AsyncIterator[Holder]:
+        """Yields the holders of the locks whose names have this prefix, by name. It has pages as `list` does."""
+
+        def by_name(page: Members) -> dict[str, Members]:
+            return {lock["name"]: lock for lock in page["locks"]}
+
+        query = {"prefix": _checks.text(prefix, "prefix") or None}
+        async for locks in self._origin._following("/locks", query, limit, after, by_name):
+            for name, lock in locks:
+                yield Holder(name, lock["token"], lock["value"], lock["waiting"])
 
     async def break_lock(self, name: str, token: int) -> bool:
         """Takes a lock from the holder that has this fencing token. Returns whether there was that holder."""

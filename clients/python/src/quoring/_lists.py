@@ -1,58 +1,39 @@
 """Lists, which fetch their own pages, and calls about a range of names.
 
 A range has the names that begin with `prefix`, from `start` on and before `end`. A list is not a snapshot.
-Its `limit` is the most items that it yields.
+Its `limit` is the most items that it yields. It begins behind the name `after`, in its own direction, so the last name
+of one page is the `after` of the next.
 """
 
 from __future__ import annotations
 
+import builtins
 from collections.abc import AsyncIterator
 
-from . import _checks
+from . import _checks, _paging
 from ._cells import Cells
-from ._connection import Request, parse, unknown
+from ._connection import Query, Request, parse, unknown
 from ._values import Deleted, Entry, Members, Row, entry_of, row_in
 from .errors import QuoringError
-
-PAGE_ITEMS = 1_000
 
 
 def _path(table: str | None) -> str:
     return "/kv" if table is None else f"/data/{_checks.segment(_checks.name(table, 'a table'))}"
 
 
-class Lists(Cells):
-    async def _by_name(
-        self,
-        table: str | None,
-        bounds: dict[str, str | None],
-        reverse: bool,
-        delimiter: str | None,
-        limit: int | None,
-        values: bool,
-    ) -> AsyncIterator[Members]:
-        query = {
-            **bounds,
-            **self._freshness,
-            "order": "name",
-            "reverse": "true" if _checks.flag(reverse, "reverse") else None,
-            "delimiter": None if delimiter is None else _checks.name(delimiter, "delimiter"),
-            "values": "true" if values else "false",
-        }
-        left = None if limit is None else _checks.integer(limit, "limit", 1)
-        # A list of values skips the folders, which may fill any number of small pages.
-        is_exact = not (values and delimiter)
-        query["limit"] = str(min(left, PAGE_ITEMS)) if left and is_exact else None
-        async for page in self._pages(_path(table), query):
-            if left:
-                items = page["keys" if table is None else "rows"]
-                del items[left:]
-                left -= len(items) + len(page.get("prefixes", []) if is_exact else [])
-                query["limit"] = str(min(left, PAGE_ITEMS)) if is_exact else None
-            yield page
-            if left == 0:
-                return
+def _by_name(
+    prefix: str, start: str | None, end: str | None, after: str | None, reverse: bool, delimiter: str | None
+) -> Query:
+    delimiter = None if delimiter is None else _checks.name(delimiter, "delimiter")
+    bounds = _paging.bounds(prefix, start, end, after, reverse, delimiter)
+    return {**bounds, "order": "name", "reverse": "true" if reverse else None, "delimiter": delimiter}
 
+
+def _keys_without_folders(page: Members) -> tuple[list[Members], int]:
+    return page["keys"], len(page.get("prefixes", ()))
+
+
+class Lists(Cells):
     async def list(
         self,
         prefix: str = "",
@@ -62,11 +43,15 @@ class Lists(Cells):
         reverse: bool = False,
         delimiter: str | None = None,
         limit: int | None = None,
+        after: str | None = None,
     ) -> AsyncIterator[Entry]:
-        """Yields flat keys with their values, by name. With a `delimiter`, it leaves out the keys in folders."""
-        bounds = _checks.bounds(prefix, start, end)
-        async for page in self._by_name(None, bounds, reverse, delimiter, limit, values=True):
-            for cell in page["keys"]:
+        """Yields flat keys with their values, by name. With a `delimiter`, it leaves out the keys in folders.
+
+        For a page, give a `limit`. The last name of a page is the `after` of the next one, also in `reverse`.
+        """
+        query = {**_by_name(prefix, start, end, after, reverse, delimiter), **self._freshness, "values": "true"}
+        async for cells in self._limited(_path(None), query, limit, _keys_without_folders):
+            for cell in cells:
                 yield entry_of(cell["key"], cell)
 
     async def keys(
@@ -79,15 +64,20 @@ class Lists(Cells):
         reverse: bool = False,
         delimiter: str | None = None,
         limit: int | None = None,
+        after: str | None = None,
     ) -> AsyncIterator[str]:
-        """Yields the names of flat keys, or of a table's rows, in order.
+        """Yields the names of flat keys, or of a table's rows, in order. It has pages as `list` does.
 
         A name that has the `delimiter` after the prefix is cut behind it, and stands once for its whole folder.
         """
-        bounds = _checks.bounds(prefix, start, end)
-        async for page in self._by_name(table, bounds, reverse, delimiter, limit, values=False):
+
+        def sift(page: Members) -> tuple[builtins.list[str], int]:
             names = [item["key"] for item in page["keys"]] if table is None else [item["row"] for item in page["rows"]]
-            for name in sorted(names + page.get("prefixes", []), reverse=reverse):
+            return sorted(names + page.get("prefixes", []), reverse=reverse), 0
+
+        query = {**_by_name(prefix, start, end, after, reverse, delimiter), **self._freshness, "values": "false"}
+        async for names in self._limited(_path(table), query, limit, sift):
+            for name in names:
                 yield name
 
     async def rows(
@@ -99,21 +89,24 @@ class Lists(Cells):
         end: str | None = None,
         reverse: bool = False,
         limit: int | None = None,
+        after: str | None = None,
     ) -> AsyncIterator[Row]:
-        """Yields the rows of a table with their columns, by name."""
-        _checks.name(table, "a table")
-        async for page in self._by_name(table, _checks.bounds(prefix, start, end), reverse, None, limit, values=True):
-            for item in page["rows"]:
+        """Yields the rows of a table with their columns, by name. It has pages as `list` does."""
+        path = _path(_checks.name(table, "a table"))
+        query = {**_by_name(prefix, start, end, after, reverse, None), **self._freshness, "values": "true"}
+        async for items in self._limited(path, query, limit, lambda page: (page["rows"], 0)):
+            for item in items:
                 name = item["row"]
                 if not item.get("too_large"):
                     yield row_in(item)
                 elif columns := await self.row(table, name):
                     yield Row(name, columns)
 
-    async def tables(self) -> AsyncIterator[str]:
-        """Yields the names of the tables."""
-        async for page in self._pages("/data", self._freshness):
-            for name in page["tables"]:
+    async def tables(self, *, limit: int | None = None, after: str | None = None) -> AsyncIterator[str]:
+        """Yields the names of the tables, in order. It has pages as `list` does."""
+        pages = self._following("/data", self._freshness, limit, after, lambda page: dict.fromkeys(page["tables"]))
+        async for tables in pages:
+            for name, _ in tables:
                 yield name
 
     async def count(

@@ -10,16 +10,17 @@ from . import _checks, ops
 from ._checks import FLAT_COLUMN, FLAT_TABLE
 from ._source import MAX_RANGES, Source
 from ._transactions import MAX_TRANSACTION_ITEMS
-from ._values import Cell, Entry, Key, Members, entry_of, result_of
+from ._values import Cell, Entry, Key, Members, RowName, columns_in, entry_of, result_of
 from .errors import Conflict
 from .ops import Condition, Operation
 
 _LATE_USE = "this transaction has ended; use it only while its function runs, and await all tasks that use it"
+_TESTS = ("digest", "exists", "version")
 
 
 def subject_of(condition: Condition, has_bounds: bool = True) -> tuple[tuple[str, object], ...]:
-    """Returns the members that name the key or the range of a condition."""
-    others = ("digest", "version") if has_bounds else ("digest", "version", "from", "to")
+    """Returns the members that name the key, the row or the range of a condition."""
+    others = _TESTS if has_bounds else (*_TESTS, "from", "to")
     return tuple(item for item in condition.members.items() if item[0] not in others)
 
 
@@ -37,8 +38,9 @@ def cell_of(key: Key) -> Cell:
     return Cell(FLAT_TABLE, checked, FLAT_COLUMN) if isinstance(checked, str) else checked
 
 
-def _is_flat(cell: Cell) -> bool:
-    return cell.table == FLAT_TABLE and cell.column == FLAT_COLUMN
+def _is_flat(name: Cell | RowName) -> bool:
+    """Returns whether a cell is a flat key, or a row would have one."""
+    return name.table == FLAT_TABLE and (isinstance(name, RowName) or name.column == FLAT_COLUMN)
 
 
 def _unchanged(cell: Cell, entry: Entry | None) -> Condition:
@@ -54,12 +56,16 @@ class Span:
     start: str
     end: str | None
 
-    def __contains__(self, cell: Cell) -> bool:
+    @staticmethod
+    def of_row(name: RowName) -> Span:
+        return Span(name.table, name.row, name.row, name.row + "\0")
+
+    def __contains__(self, name: Cell | RowName) -> bool:
         return (
-            (_is_flat(cell) if self.table is None else cell.table == self.table)
-            and cell.row.startswith(self.prefix)
-            and self.start <= cell.row
-            and (self.end is None or cell.row < self.end)
+            (_is_flat(name) if self.table is None else name.table == self.table)
+            and name.row.startswith(self.prefix)
+            and self.start <= name.row
+            and (self.end is None or name.row < self.end)
         )
 
     def covers(self, other: Span) -> bool:
@@ -81,6 +87,7 @@ class Reads:
         self._under_way = 0
         self._versions: dict[Cell, Condition] = {}
         self._digests: dict[Span, Condition] = {}
+        """The conditions of ranges and of whole rows."""
         self._bare: set[Cell] = set()
         """The cells that were listed without their values."""
         self._max_conditions = MAX_TRANSACTION_ITEMS - fences
@@ -91,10 +98,12 @@ class Reads:
     def conditions(self) -> list[Condition]:
         return [*self._versions.values(), *self._digests.values()]
 
-    def changed_by(self, written: Collection[Cell]) -> dict[Hashable, Condition]:
+    def changed_by(self, written: Collection[Cell | RowName]) -> dict[Hashable, Condition]:
         """Returns the conditions that a commit of these writes makes false, by their subjects."""
-        conditions = [self._versions[cell] for cell in written if cell in self._versions]
-        conditions += [digest for span, digest in self._digests.items() if any(cell in span for cell in written)]
+        conditions = [self._versions[name] for name in written if name in self._versions]
+        if rows := {name for name in written if isinstance(name, RowName)}:
+            conditions += [version for cell, version in self._versions.items() if cell[:2] in rows]
+        conditions += [digest for span, digest in self._digests.items() if any(name in span for name in written)]
         return {subject_of(condition): condition for condition in conditions}
 
     def check_running(self) -> None:
@@ -156,6 +165,19 @@ class Reads:
                     self._versions[cell] = _unchanged(cell, entry)
                 self._note(cell, entry)
 
+    async def fetch_row(self, name: RowName) -> None:
+        """Reads a row, unless all its columns are known."""
+        with self._noting_failure():
+            span = Span.of_row(name)
+            if any(other.covers(span) for other in self._digests) and not any(cell in span for cell in self._bare):
+                return
+            (members,) = await self._ask([ops.row(*name)])
+            if members["status"] == 200:
+                found = {Cell(*name, column): entry for column, entry in columns_in(name.row, members).items()}
+                self._note_span(span, found, ops.if_row_digest(*name, members["digest"]))
+            else:
+                self._note_span(span, {}, ops.if_row_absent(*name))
+
     async def scan(self, span: Span, reverse: bool, limit: int | None, values: bool) -> Span:
         """Reads a range, and returns the part of it whose cells are known now."""
         with self._noting_failure():
@@ -172,17 +194,17 @@ class Reads:
             if result.more:
                 last = next(reversed(found)).row
                 known = dataclasses.replace(span, start=last) if reverse else dataclasses.replace(span, end=last + "\0")
-            for cell in [*found, *(cell for cell in self.cells if cell in known)]:
-                self._note(cell, found.get(cell), values)
-            self._note_digest(known, ops.if_digest(**bounds, digest=result.digest))
+            self._note_span(known, found, ops.if_digest(**bounds, digest=result.digest), values)
             self._lists[span, reverse, limit, values] = known
             return known
 
-    def _note_digest(self, span: Span, digest: Condition) -> None:
-        """A digest stands for the ranges within its own, which would otherwise count again against the limits."""
+    def _note_span(self, span: Span, found: dict[Cell, Entry], digest: Condition, has_values: bool = True) -> None:
+        for cell in [*found, *(cell for cell in self.cells if cell in span)]:
+            self._note(cell, found.get(cell), has_values)
+        # A digest stands for the ranges within its own, which would otherwise count again against the limits.
         if any(other.covers(span) for other in self._digests):
             return
         others = {other: condition for other, condition in self._digests.items() if not span.covers(other)}
         if len(others) == MAX_RANGES:
-            raise ValueError(f"a function may list {MAX_RANGES} ranges")
+            raise ValueError(f"a function may list {MAX_RANGES} ranges; a whole row counts as one")
         self._digests = others | {span: digest}

@@ -11,7 +11,7 @@ from ._connection import STRICT, Request, parse
 from ._failures import Failure, Remedy
 from ._positions import home
 from ._runtime import Response
-from ._values import Members, Result, Results, dump, result_of
+from ._values import Members, Result, Results, dump
 from ._view import View
 from .errors import BatchFailed, LeaseLost, QuoringError
 from .ops import Condition, Operation
@@ -19,6 +19,7 @@ from .ops import Condition, Operation
 MAX_BODY_BYTES = 32 << 20
 MAX_BATCH_OPERATIONS = 10_000
 MAX_TRANSACTION_ITEMS = 1_000
+_READS = ("get", "row", "list")
 
 
 def json_request(method: str, path: str, data: Any) -> Request:
@@ -53,13 +54,14 @@ def of_lease(error: QuoringError) -> QuoringError:
 class _BatchResults:
     """What the attempts at a batch have told about each operation."""
 
-    def __init__(self, count: int) -> None:
+    def __init__(self, operations: list[Operation]) -> None:
+        self._operations = operations
         self.latest: list[Result | Failure | None] = []
-        self.is_in_doubt = [False] * count
+        self.is_in_doubt = [False] * len(operations)
 
     def record(self, response: Response) -> None:
         """Notes an answer. It counts as a failure if a retry may mend one of its rows."""
-        results = [_result_in_batch(members) for members in parse(response)]
+        results = [*map(_result_in_batch, self._operations, parse(response))]
         for index, earlier in enumerate(self.latest):
             if _is_recorded(earlier):
                 results[index] = earlier
@@ -71,9 +73,9 @@ class _BatchResults:
             raise Failure(passing.error, passing.remedy, is_in_doubt=False)
 
 
-def _result_in_batch(members: dict[str, Any]) -> Result | Failure | None:
+def _result_in_batch(operation: Operation, members: dict[str, Any]) -> Result | Failure | None:
     if members["status"] == 200:
-        return result_of(members)
+        return operation._result(members)
     return None if members["status"] == 404 else _failures.of_problem(members)
 
 
@@ -92,11 +94,12 @@ class Transactions(View):
     async def txn(self, *items: Condition | Operation, idempotency_key: str | None = None) -> Results:
         """Applies all operations if all conditions hold, at one instant. Both come from `ops`.
 
-        Returns a result for each operation, which is `None` if its cell is missing. Raises `Conflict` if a condition
-        does not hold, and `Refused` for an update that breaks a bound. The error's `failed` is that item.
+        Returns a result for each operation, which is `None` if its cell or row is missing. Raises `Conflict` if a
+        condition does not hold, and `Refused` for an update that breaks a bound. The error's `failed` is that item.
         """
         results = await self._txn(items, idempotency_key)
-        return [result_of(result) if result["status"] == 200 else None for result in results]
+        pairs = zip((item for item in items if isinstance(item, Operation)), results, strict=True)
+        return [operation._result(result) if result["status"] == 200 else None for operation, result in pairs]
 
     async def _txn(
         self, items: Sequence[Condition | Operation], idempotency_key: str | None, timeout: float | None = None
@@ -110,7 +113,7 @@ class Transactions(View):
         request = json_request("POST", "/txn", body)
         request.locate = functools.partial(home, body["if"] + body["then"])
         # A key would make a snapshot leave a record.
-        if any(operation.kind not in ("get", "list") for operation in operations):
+        if any(operation.kind not in _READS for operation in operations):
             note_lease(_keyed(request, idempotency_key), operations)
         try:
             response = await self._send(request, timeout)
@@ -124,8 +127,8 @@ class Transactions(View):
     async def batch(self, *operations: Operation, idempotency_key: str | None = None) -> Results:
         """Sends many operations at once. Those on one row are atomic, and rows succeed or fail independently.
 
-        Returns a result for each operation, which is `None` if its cell is missing. If any operation fails, the call
-        raises `BatchFailed`, whose `results` have each operation's result or error.
+        Returns a result for each operation, which is `None` if its cell or row is missing. If any operation fails, the
+        call raises `BatchFailed`, whose `results` have each operation's result or error.
         """
         if len(operations) > MAX_BATCH_OPERATIONS:
             raise ValueError(f"a batch has {len(operations):,} operations, and may have {MAX_BATCH_OPERATIONS:,}")
@@ -133,9 +136,9 @@ class Transactions(View):
         if any(operation.kind == "list" or operation.options.get("ttl") == "keep" for operation in checked):
             raise ValueError('a list, and a put with ttl="keep", need a transaction instead of a batch')
         request = json_request("POST", "/batch", [operation.members() for operation in checked])
-        if any(operation.kind != "get" for operation in checked):
+        if any(operation.kind not in _READS for operation in checked):
             _keyed(request, idempotency_key)
-        known = _BatchResults(len(checked))
+        known = _BatchResults(checked)
         request.judge = known.record
         try:
             await self._send(request)
@@ -146,7 +149,7 @@ class Transactions(View):
         for operation, result, is_in_doubt in zip(checked, known.latest, known.is_in_doubt, strict=True):
             if not isinstance(result, Failure):
                 results.append(result)
-            elif operation.kind != "get" and (is_in_doubt or request.is_in_doubt) and not _is_recorded(result):
+            elif operation.kind not in _READS and (is_in_doubt or request.is_in_doubt) and not _is_recorded(result):
                 results.append(self._connection.doubt(result.error, request))
             else:
                 results.append(result.error)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, Literal, NamedTuple, TypeAlias
@@ -16,6 +16,13 @@ class Cell(NamedTuple):
     table: str
     row: str
     column: str
+
+
+class RowName(NamedTuple):
+    """The name of a whole row."""
+
+    table: str
+    row: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +82,7 @@ class Entry(_Decodable):
 
 @dataclass(slots=True)
 class Result(_Decodable):
-    """The result of an operation. A `get` has the value, an `add` has the sum, and a `list` has the version 0."""
+    """The result of an operation. A `get` has the value, an `add` the sum, and a `list` or `row` the version 0."""
 
     version: int
     value: bytes | None = None
@@ -86,13 +93,15 @@ class Result(_Decodable):
     rows: Sequence[Row] = field(default=(), repr=False)
     """The rows of a `list` of a table."""
     digest: str = field(default="", repr=False)
-    """What `ops.if_digest` takes to check that a `list` is still true."""
+    """What `ops.if_digest` or `ops.if_row_digest` takes to check that a `list` or a `row` is still true."""
     more: bool = field(default=False, repr=False)
     """Whether a `list` has reached its limit, so that more may follow."""
+    columns: Mapping[str, Entry] = field(default_factory=dict, repr=False)
+    """The columns of a `row`."""
 
 
 Results: TypeAlias = list[Result | Any]
-"""`Any` stands for the `None` of a `get`, `delete` or `touch` of a missing cell. No other result needs a check."""
+"""`Any` stands for the `None` of a read, `delete` or `touch` of a missing cell or row. No other needs a check."""
 
 
 @dataclass(slots=True)
@@ -164,8 +173,12 @@ def entry_of(key: str, cell: Members) -> Entry:
     return Entry(key, value_in(cell) or b"", cell["version"], cell.get("content_type"), expiry_in(cell), lease)
 
 
+def columns_in(row: str, item: Members) -> dict[str, Entry]:
+    return {column: entry_of(row, cell) for column, cell in item["columns"].items()}
+
+
 def row_in(item: Members) -> Row:
-    return Row(item["row"], {column: entry_of(item["row"], cell) for column, cell in item["columns"].items()})
+    return Row(item["row"], columns_in(item["row"], item))
 
 
 def result_of(cell: Members) -> Result:

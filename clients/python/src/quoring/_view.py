@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
+from typing import TypeVar
 
+from . import _checks, _paging
 from ._connection import Connection, Query, Request, parse
 from ._failures import Failure, Remedy
 from ._gate import Ticket
 from ._runtime import Response, clock
 from ._values import Members
+
+T = TypeVar("T")
+
+PAGE_ITEMS = 1_000
 
 
 @dataclass(eq=False)
@@ -66,9 +72,40 @@ class View:
 
     async def _pages(self, path: str, query: Query) -> AsyncIterator[Members]:
         """Yields the pages of a list, and none of a list that does not exist."""
-        cursor = None
-        while response := await self._find(Request("GET", path, {**query, "cursor": cursor})):
+        # An older node is to ignore `after` instead of refusing it.
+        cursor, headers = None, {"Prefer": "handling=lenient"} if query.get("after") else {}
+        while response := await self._find(Request("GET", path, {**query, "cursor": cursor}, headers={**headers})):
             page = parse(response)
             yield page
             if not (cursor := page.get("next")):
                 return
+
+    async def _limited(
+        self, path: str, query: Query, limit: int | None, sift: Callable[[Members], tuple[list[T], int]]
+    ) -> AsyncIterator[list[T]]:
+        """Yields the items of each page, up to `limit` in all. `sift` returns them, and how many others it skips."""
+        left, skipped = None if limit is None else _checks.integer(limit, "limit", 1), 0
+        query = {**query, "limit": min(left, PAGE_ITEMS)} if left else {**query}
+        async for page in self._pages(path, query):
+            items, others = sift(page)
+            yield items[:left]
+            if left:
+                left, skipped = left - len(items), skipped + others
+                if left <= 0:
+                    return
+                # Skipped items could fill any number of small pages, so the pages grow with them.
+                query["limit"] = min(left + skipped, PAGE_ITEMS)
+
+    def _following(
+        self, path: str, query: Query, limit: int | None, after: str | None, named: Callable[[Members], dict[str, T]]
+    ) -> AsyncIterator[list[tuple[str, T]]]:
+        """Works as `_limited`, for a route without bounds. `named` returns the items of a page by their names."""
+        last = _paging.checked_after(after)
+
+        # An older node begins with the first name.
+        def sift(page: Members) -> tuple[list[tuple[str, T]], int]:
+            items = named(page)
+            wanted = [(name, item) for name, item in items.items() if name > last]
+            return wanted, len(items) - len(wanted)
+
+        return self._limited(path, {**query, "after": last or None}, limit, sift)

@@ -3,6 +3,7 @@
     db.txn(ops.if_absent("frozen"), ops.add("ann", -30, min=0), ops.add("bob", 30))
 
 An operation with `version` is applied only if its cell has that version. The version 0 stands for an absent cell.
+An operation on a whole row has `digest` and `exists` for that.
 """
 
 from __future__ import annotations
@@ -12,8 +13,8 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Literal
 
-from . import _checks
-from ._values import Cell, Duration, Key, Members, Value, dump, value_members
+from . import _checks, _paging
+from ._values import Cell, Duration, Key, Members, Result, Value, columns_in, dump, result_of, value_members
 
 # `list` is left out, so that `import *` does not hide the built-in.
 __all__ = [
@@ -22,6 +23,7 @@ __all__ = [
     "add",
     "append",
     "delete",
+    "delete_row",
     "get",
     "if_absent",
     "if_digest",
@@ -30,19 +32,26 @@ __all__ = [
     "if_lease",
     "if_lock",
     "if_not_empty",
+    "if_row_absent",
+    "if_row_digest",
+    "if_row_exists",
     "if_value",
     "if_version",
     "merge",
     "put",
+    "row",
     "touch",
 ]
+
+_OF_MANY_CELLS = {"list": "list", "row": "get", "delete_row": "delete"}
+"""The `op` that the API has for each of these kinds."""
 
 
 @dataclass(slots=True)
 class Operation:
-    """An operation on one cell, or a list, whose `key` is its prefix. The functions of this module make it."""
+    """The functions of this module make it. Its `key` is a cell, the name of a row, or the prefix of a list."""
 
-    kind: Literal["get", "put", "delete", "touch", "add", "append", "merge", "list"]
+    kind: Literal["get", "put", "delete", "touch", "add", "append", "merge", "list", "row", "delete_row"]
     key: str | Cell
     version: int | None = None
     options: dict[str, str | int] = field(default_factory=dict)
@@ -51,8 +60,8 @@ class Operation:
 
     def members(self) -> Members:
         """Returns the operation as the API's JSON has it."""
-        if self.kind == "list":
-            return {"op": self.kind, **self.options}
+        if self.kind in _OF_MANY_CELLS:
+            return {"op": _OF_MANY_CELLS[self.kind], **self.options}
         members: Members = {"op": self.kind, **_naming(self.key), **self.options}
         if self.kind in ("put", "append"):
             members |= value_members(self.operand)
@@ -63,6 +72,11 @@ class Operation:
         if self.version is not None:
             members["if_version"] = self.version
         return members
+
+    def _result(self, members: Members) -> Result:
+        if self.kind == "row":
+            return Result(0, digest=members["digest"], columns=columns_in(str(self.key), members))
+        return Result(members.get("version", 0)) if self.kind == "delete_row" else result_of(members)
 
 
 @dataclass(slots=True)
@@ -76,9 +90,26 @@ def _naming(key: str | Cell) -> Members:
     return {"key": key} if isinstance(key, str) else key._asdict()
 
 
-def _range(prefix: str, table: str | None, start: str | None, end: str | None) -> Members:
-    members = {"prefix": ""} | {name: bound for name, bound in _checks.bounds(prefix, start, end).items() if bound}
+def _range(table: str | None, bounds: dict[str, str | None]) -> Members:
+    members = {"prefix": ""} | {name: bound for name, bound in bounds.items() if bound}
     return members if table is None else {"table": _checks.name(table, "a table"), **members}
+
+
+def _row(table: str, row: str) -> Members:
+    return {"table": _checks.name(table, "a table"), "row": _checks.name(row, "a row")}
+
+
+def _on_row(
+    kind: Literal["row", "delete_row"], table: str, row: str, digest: str | None, exists: bool | None
+) -> Operation:
+    options = _row(table, row)
+    if digest is not None and exists is not None:
+        raise ValueError("give either digest or exists")
+    if digest is not None:
+        options["if_digest"] = _checks.string(digest, "a digest")
+    if exists is not None:
+        options["if_exists"] = _checks.flag(exists, "exists")
+    return Operation(kind, options["row"], options=options)
 
 
 def _operation(
@@ -108,6 +139,16 @@ def get(key: Key) -> Operation:
     return _operation("get", key, None)
 
 
+def row(
+    table: str, row: str, *, values: bool = True, digest: str | None = None, exists: bool | None = None
+) -> Operation:
+    """Reads the `columns` of a row, and its `digest`, as they were before the transaction or the batch."""
+    operation = _on_row("row", table, row, digest, exists)
+    if not _checks.flag(values, "values"):
+        operation.options["values"] = False
+    return operation
+
+
 def list(
     prefix: str = "",
     *,
@@ -116,11 +157,12 @@ def list(
     end: str | None = None,
     reverse: bool = False,
     limit: int | None = None,
+    after: str | None = None,
     values: bool = True,
 ) -> Operation:
     """Reads flat keys, or the rows of a table, by name, as they were before the transaction. A batch cannot list."""
-    options = _range(prefix, table, start, end)
-    options |= {"reverse": _checks.flag(reverse, "reverse"), "values": _checks.flag(values, "values")}
+    options = _range(table, _paging.bounds(prefix, start, end, after, reverse))
+    options |= {"reverse": reverse, "values": _checks.flag(values, "values")}
     if limit is not None:
         options["limit"] = _checks.integer(limit, "limit", 1, _checks.MAX_RANGE_CELLS)
     return Operation("list", options["prefix"], options=options)
@@ -156,6 +198,11 @@ def put(
 def delete(key: Key, *, version: int | None = None) -> Operation:
     """Removes a cell."""
     return _operation("delete", key, version)
+
+
+def delete_row(table: str, row: str, *, digest: str | None = None, exists: bool | None = None) -> Operation:
+    """Removes all columns of a row, also those that earlier operations have written."""
+    return _on_row("delete_row", table, row, digest, exists)
 
 
 def touch(key: Key, ttl: Duration | None, *, version: int | None = None) -> Operation:
@@ -228,25 +275,63 @@ def if_value(key: Key, value: Value) -> Condition:
     return Condition({**_naming(_checks.key(key)), **value_members(_checks.value(value)[0])})
 
 
+def if_row_exists(table: str, row: str) -> Condition:
+    """Holds if the row has a column."""
+    return Condition({**_row(table, row), "exists": True})
+
+
+def if_row_absent(table: str, row: str) -> Condition:
+    """Holds if the row has no column."""
+    return Condition({**_row(table, row), "exists": False})
+
+
+def if_row_digest(table: str, row: str, digest: str) -> Condition:
+    """Holds if the row has the same columns and versions as when `row` returned this digest."""
+    return Condition({**_row(table, row), "digest": _checks.string(digest, "a digest")})
+
+
 def if_digest(
-    prefix: str, digest: str, *, table: str | None = None, start: str | None = None, end: str | None = None
+    prefix: str,
+    digest: str,
+    *,
+    table: str | None = None,
+    start: str | None = None,
+    end: str | None = None,
+    reverse: bool = False,
+    after: str | None = None,
 ) -> Condition:
-    """Holds if a `list` with these bounds, which has returned this digest, would find the same names and versions."""
-    return Condition({**_range(prefix, table, start, end), "digest": _checks.string(digest, "a digest")})
+    """Holds if a `list` with these bounds, which has returned this digest, would find the same names and versions.
+
+    `reverse` only says on which side of `after` the range lies.
+    """
+    bounds = _paging.bounds(prefix, start, end, after, reverse)
+    return Condition({**_range(table, bounds), "digest": _checks.string(digest, "a digest")})
 
 
 def if_empty(
-    prefix: str = "", *, table: str | None = None, start: str | None = None, end: str | None = None
+    prefix: str = "",
+    *,
+    table: str | None = None,
+    start: str | None = None,
+    end: str | None = None,
+    reverse: bool = False,
+    after: str | None = None,
 ) -> Condition:
     """Holds if a range has no flat key, or no row of a table."""
-    return Condition({**_range(prefix, table, start, end), "exists": False})
+    return Condition({**_range(table, _paging.bounds(prefix, start, end, after, reverse)), "exists": False})
 
 
 def if_not_empty(
-    prefix: str = "", *, table: str | None = None, start: str | None = None, end: str | None = None
+    prefix: str = "",
+    *,
+    table: str | None = None,
+    start: str | None = None,
+    end: str | None = None,
+    reverse: bool = False,
+    after: str | None = None,
 ) -> Condition:
     """Holds if a range has a flat key, or a row of a table."""
-    return Condition({**_range(prefix, table, start, end), "exists": True})
+    return Condition({**_range(table, _paging.bounds(prefix, start, end, after, reverse)), "exists": True})
 
 
 def if_lease(lease: str) -> Condition:
