@@ -4,7 +4,13 @@ A command has a `call` and its arguments. An answer has a `result`, or else an `
 and sums are decimal strings. In a value, each character stands for a byte. Times are seconds.
 
     connect     servers (or else the variables), timeout, token_file, discover; it ends all that the last client had
-    get, put, delete, add, swap, list
+    get, put, delete, add, swap
+    get_many    keys: returns a list of value or null
+    list        prefix, and perhaps limit, after and reverse: returns the keys
+    rows        table, and perhaps limit, after and reverse: returns the names of the rows
+    write_row   table, row, columns as {name: value}
+    row_batch   table, row: one batch that gets the row and deletes it; returns {name: value}, or null for a missing row
+    row_txn     table, row, exists: the same in one plain transaction, with that condition on the row
     transact    steps, fenced (on the held lock); the timeout of `connect` is its deadline
     crowd       functions, seconds: a caller repeats each list of steps; returns the runs of each call, or null
     watch, next_event, mirror, mirrored
@@ -16,11 +22,17 @@ The function of `transact` takes its steps in order. Each step has a `do` and it
 number, and `seen`, which is the list that the function has returned.
 
     get         key: adds the value, or null, to `seen`
-    list        prefix, and perhaps limit and reverse: adds a list of [key, value] to `seen`
-    put         key, value, and perhaps ttl
+    get_many    keys: adds a list of value or null to `seen`
+    row         table, row: adds {name: value} to `seen`, or null for a missing row
+    list        prefix, and perhaps limit, after and reverse: adds a list of [key, value] to `seen`
+    put         key, value, and perhaps ttl, which may be "keep"
+    put_cell    table, row, column, value
+    merge       key, patch
     delete      key
+    delete_row  table, row
     increment   key: gets a decimal number, 0 if it is absent, and puts the next one
     outside     key, value, runs: in the first `runs` runs, a plain put of the client, or a plain delete for null
+    outside_cell  table, row, column, value, runs: as `outside`, for a cell
     nested      steps, runs: in the first `runs` runs, a further function
     stop_at     count: returns if the last of `seen` has at least so many items
     compare     fails with the function's own error, `Unequal`, if the last two of `seen` differ

@@ -24,12 +24,24 @@ async def first(items):
     return next(items) if IS_BLOCKING else await anext(items)
 
 
+async def every(items):
+    return [*items] if IS_BLOCKING else [item async for item in items]
+
+
 def named(key):
     return key if isinstance(key, str) else tuple(key)
 
 
 def shown(value):
     return None if value is None else value.decode("latin-1")
+
+
+def shown_values(entries):
+    return [entry and shown(entry.value) for entry in entries]
+
+
+def shown_columns(columns):
+    return columns and {name: shown(entry.value) for name, entry in columns.items()}
 
 
 class Unequal(Exception):
@@ -68,9 +80,26 @@ class Driver:
         (result,) = await done(self.db.txn(ops.if_version(key, int(version)), ops.put(key, value.encode("latin-1"))))
         return str(result.version)
 
-    async def list(self, prefix):
-        entries = self.db.list(prefix)
-        return [entry.key for entry in entries] if IS_BLOCKING else [entry.key async for entry in entries]
+    async def get_many(self, keys):
+        return shown_values(await done(self.db.get_many(*map(named, keys))))
+
+    async def list(self, prefix, **page):
+        return [entry.key for entry in await every(self.db.list(prefix, **page))]
+
+    async def rows(self, table, **page):
+        return [row.name for row in await every(self.db.rows(table, **page))]
+
+    async def write_row(self, table, row, columns):
+        await done(self.db.write_row(table, row, {name: value.encode("latin-1") for name, value in columns.items()}))
+
+    async def row_batch(self, table, row):
+        found, _ = await done(self.db.batch(ops.row(table, row), ops.delete_row(table, row)))
+        return found and shown_columns(found.columns)
+
+    async def row_txn(self, table, row, exists):
+        condition = (ops.if_row_exists if exists else ops.if_row_absent)(table, row)
+        found, _ = await done(self.db.txn(condition, ops.row(table, row), ops.delete_row(table, row)))
+        return found and shown_columns(found.columns)
 
     async def transact(self, steps, fenced=False):
         runs = 0
@@ -80,21 +109,32 @@ class Driver:
             runs, seen = runs + 1, []
             for step in steps:
                 key, value = named(step.get("key", "")), step.get("value")
+                if "column" in step:
+                    key = step["table"], step["row"], step["column"]
                 match step["do"]:
                     case "get":
                         entry = await done(tx.get(key))
                         seen.append(entry and shown(entry.value))
+                    case "get_many":
+                        seen.append(shown_values(await done(tx.get_many(*map(named, step["keys"])))))
+                    case "row":
+                        seen.append(shown_columns(await done(tx.row(step["table"], step["row"]))))
                     case "list":
-                        entries = tx.list(step["prefix"], limit=step.get("limit"), reverse=step.get("reverse", False))
-                        seen.append([[entry.key, shown(entry.value)] for entry in await done(entries)])
-                    case "put":
+                        page = {name: step[name] for name in ("limit", "after", "reverse") if name in step}
+                        entries = await done(tx.list(step["prefix"], **page))
+                        seen.append([[entry.key, shown(entry.value)] for entry in entries])
+                    case "put" | "put_cell":
                         tx.put(key, value.encode("latin-1"), ttl=step.get("ttl"))
                     case "delete":
                         tx.delete(key)
+                    case "delete_row":
+                        tx.delete_row(step["table"], step["row"])
+                    case "merge":
+                        tx.merge(key, step["patch"])
                     case "increment":
                         entry = await done(tx.get(key))
                         tx.put(key, str(entry.number + 1 if entry else 1))
-                    case "outside" if runs <= step["runs"]:
+                    case "outside" | "outside_cell" if runs <= step["runs"]:
                         await (self.delete(key) if value is None else self.put(key, value))
                     case "nested" if runs <= step["runs"]:
                         await self.transact(step["steps"])
