@@ -10,6 +10,7 @@ import threading
 import types
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest import mock
 
 from drivers import ROOT, environment
 from harness import ClientsTest, code_of
@@ -227,19 +228,36 @@ class Recipes(WithClient):
         self.addCleanup(pool.shutdown, wait=False)
         return list(pool.map(act, arguments, timeout=120))
 
-    def test_unique_index(self):
-        def claim(user):
-            recipes.set_email(self.db, user, f"{user}@old")
-            with contextlib.suppress(recipes.Taken):
-                recipes.set_email(self.db, user, "wanted")
-                return user
+    def pages(self, folder):
+        pages, after = [], None
+        while not pages or after:
+            page, after = recipes.newest(self.db, folder, after)
+            pages.append(page)
+        return pages
 
-        (winner,) = filter(None, self.at_once(claim, CALLERS))
-        recipes.set_email(self.db, winner, "wanted")
-        emails = {user: "wanted" if user == winner else f"{user}@old" for user in CALLERS}
-        self.assertEqual({user: self.db.get(f"users/{user}/email").text for user in emails}, emails)
-        index = {entry.key: entry.text for entry in self.db.list("emails/")}
-        self.assertEqual(index, {f"emails/{email}": user for user, email in emails.items()})
+    def test_chat(self):
+        numbers = self.at_once(lambda user: [recipes.post(self.db, "a", user, text) for text in "123"], CALLERS)
+        recipes.post(self.db, "a/b", "ann", "elsewhere")
+        self.assertEqual(sorted(sum(numbers, [])), [*range(1, 49)])
+        folder = recipes.folder_of("rooms", "a")
+        pages = self.pages(folder)
+        self.assertEqual([len(page) for page in pages], [20, 20, 8])
+        self.assertEqual([int(it.key.removeprefix(folder)) for it in sum(pages, [])], [*range(48, 0, -1)])
+        recipes.post(self.db, "a", "ann", "late")
+        self.assertEqual(recipes.newest(self.db, folder, pages[0][-1].key)[0], pages[1])
+        self.assertEqual(recipes.newest(self.db, folder, "zzz")[0][0].json(), {"user": "ann", "text": "late"})
+
+    def test_url_shortener(self):
+        codes = [recipes.shorten(self.db, "ann", f"https://example.com/{number}") for number in range(21)]
+        folder, code = recipes.folder_of("links", "ann"), codes[0]
+        self.assertEqual([[it.text for it in page] for page in self.pages(folder)], [codes[:0:-1], [code]])
+        with mock.patch("secrets.token_urlsafe", side_effect=[code, "free"]):
+            self.assertEqual(recipes.shorten(self.db, "bob", "https://example.org"), "free")
+        self.assertEqual({*self.at_once(lambda _: recipes.follow(self.db, code), CALLERS)}, {"https://example.com/0"})
+        self.assertEqual(self.db.row("links", code)["hits"].number, len(CALLERS))
+        self.assertEqual([recipes.unlink(self.db, user, code) for user in ("bob", "ann", "ann")], [False, True, False])
+        self.assertEqual((recipes.follow(self.db, code), self.db.row("links", code)), (None, None))
+        self.assertEqual([len(page) for page in self.pages(folder)], [20])
 
     def test_semaphore(self):
         self.assertEqual(self.kill_after_a_line("with semaphore(db, 's', 2, ttl=3): hang('inside')"), "inside")

@@ -5,7 +5,6 @@
 use std::{collections::HashSet, process::Stdio};
 
 use futures_util::future::join_all;
-use serde_json::json;
 use tokio::process::Command;
 
 use crate::{
@@ -40,7 +39,7 @@ async fn the_recipes_hold_under_contention_and_lost_answers() {
     let cluster = Cluster::start("recipes", Spec::one()).await;
     let proxy = Proxy::start(cluster.any().port, faults()).await;
     let examples = examples(DOCUMENT);
-    assert_eq!(examples.len(), 9);
+    assert_eq!(examples.len(), 8);
     let run = async |Example { line, script, expected }: Example| {
         // A service names several nodes, of which the first is down.
         let down = format!("http://127.0.0.1:{} ", free_port());
@@ -67,9 +66,8 @@ async fn the_recipes_hold_under_contention_and_lost_answers() {
     proxy.release().await;
     cluster.any().get("/data/counters/invoices/value").await.says("9");
     cluster.any().get("/kv/accounts/bob").await.says("90");
-    // The delayed requests have revived no leader, job or claim.
+    // The delayed requests have revived no leader.
     cluster.any().get("/kv/author").await.says("Bob");
     let lock = cluster.any().get("/locks/report").await;
     assert!(lock.status == 404 || lock.json()["value"] == "Bob", "only Bob's lease may still be alive");
-    assert_eq!(cluster.any().get("/kv?prefix=queue/").await.is(200).json()["keys"], json!([]));
 }
