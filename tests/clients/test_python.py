@@ -83,6 +83,8 @@ class Python(ClientsTest):
     def test_expiry_and_stale_reads(self):
         end = datetime.now(UTC).replace(microsecond=0) + timedelta(days=1)
         self.db.put("python/expiring", "v", expires_at=end)
+        self.db.create("python/expiring/created", "v", expires_at=end)
+        self.db.update("python/expiring/updated", "v", version=0, expires_at=end)
         for entry in self.db.stale(max_age=0).get("python/expiring"), *self.db.list("python/expiring"):
             self.assertEqual((entry.text, round((entry.expires_at - end) / timedelta(minutes=10))), ("v", 0))
         with self.assertRaises(TimeoutError):

@@ -157,12 +157,13 @@ class Cells(Transactions):
         value: Value,
         *,
         ttl: Duration | None = None,
+        expires_at: datetime | None = None,
         lease: str | None = None,
         content_type: str | None = None,
         idempotency_key: str | None = None,
     ) -> int:
         """Works as `put`, and raises `Conflict` if the cell exists."""
-        put = ops.put(key, value, version=0, ttl=ttl, lease=lease, content_type=content_type)
+        put = ops.put(key, value, version=0, ttl=ttl, expires_at=expires_at, lease=lease, content_type=content_type)
         return (await self._create_or_change(put, idempotency_key)).version
 
     async def update(
@@ -172,12 +173,16 @@ class Cells(Transactions):
         *,
         version: int,
         ttl: Duration | Literal["keep"] | None = None,
+        expires_at: datetime | None = None,
         lease: str | None = None,
         content_type: str | None = None,
         idempotency_key: str | None = None,
     ) -> int:
         """Works as `put`, and raises `Conflict` unless the cell has this version."""
-        put = ops.put(key, value, version=_checks.version(version), ttl=ttl, lease=lease, content_type=content_type)
+        version = _checks.version(version)
+        put = ops.put(
+            key, value, version=version, ttl=ttl, expires_at=expires_at, lease=lease, content_type=content_type
+        )
         return (await self._create_or_change(put, idempotency_key)).version
 
     async def delete(self, key: Key, *, version: int | None = None, idempotency_key: str | None = None) -> bool:
