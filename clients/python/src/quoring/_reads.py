@@ -43,8 +43,13 @@ def _is_flat(name: Cell | RowName) -> bool:
     return name.table == FLAT_TABLE and (isinstance(name, RowName) or name.column == FLAT_COLUMN)
 
 
+def key_of(cell: Cell) -> str | Cell:
+    """Returns the shorter name of a cell."""
+    return cell.row if _is_flat(cell) else cell
+
+
 def _unchanged(cell: Cell, entry: Entry | None) -> Condition:
-    return ops.if_version(cell.row if _is_flat(cell) else cell, entry.version if entry else 0)
+    return ops.if_version(key_of(cell), entry.version if entry else 0)
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
