@@ -189,5 +189,9 @@ class Programs(ClientsTest):
         self.run_well(NODE, Path(__file__).with_name("javascript.test.mjs"))
 
     @needs_node
+    def test_the_rows_and_pages_of_javascript(self):
+        self.run_well(NODE, Path(__file__).with_name("rows.test.mjs"))
+
+    @needs_node
     def test_the_functions_of_javascript(self):
         self.run_well(NODE, Path(__file__).with_name("functions.test.mjs"))
