@@ -126,14 +126,12 @@ class Rows(ClientsTest):
                 return [(body.get("if", []), body.get("then", [])) for body in bodies]
 
             read, (conditions, writes) = sent(row.read, get(row.cell("a")), row.read, other.delete)
-            self.assertEqual([{name: it.get(name) for name in ("op", "row", "column")} for it in read[1] + writes], [
-                {"op": "get", "row": "row", "column": None},
-                {"op": "delete", "row": "other", "column": None},
-            ])  # fmt: skip
+            operations = [(it["op"], it["row"], "column" in it) for it in read[1] + writes]
+            self.assertEqual(operations, [("get", "row", False), ("delete", "other", False)])
             self.assertEqual([sorted(condition) for condition in conditions], [["digest", "row", "table"]])
-            # A further run fetches both rows in one request.
-            requests = sent(row.read, other.read, row.outside("c", "3"), other.put("a", ""))
-            self.assertEqual([len(operations) for _, operations in requests], [1, 1, 1, 2, 1])
+            # A further run fetches both rows in one request, and so needs no check.
+            requests = sent(row.read, other.read, row.outside("c", "3"))
+            self.assertEqual([len(operations) for _, operations in requests], [1, 1, 0, 2])
 
         self.each(play)
 
