@@ -5,14 +5,19 @@ import itertools
 from unittest import mock
 
 from harness import ClientsTest
+from quoring._calls import Call
 from quoring._rivalry import MAX_BACKOFF_SECONDS, Rivalry
 from quoring._turns import Turn
-from test_python_functions import AsyncClient
+from test_python_functions import AsyncClient, Conflict, ops
 
 
 async def increment(tx, key):
     entry = await tx.get(key)
     tx.put(key, str(entry.number + 1 if entry else 1))
+
+
+def new_turn(db):
+    return Turn(db._connection.lines, Call(600, is_patient=True))
 
 
 class PythonTurns(ClientsTest):
@@ -35,7 +40,7 @@ class PythonTurns(ClientsTest):
             self.assertEqual((await db.get("workers/n")).number, 100)
             self.assertLess(sent.call_count, 270)
 
-        with mock.patch("quoring._rivalry.TURN_SECONDS", 60):
+        with mock.patch("quoring._turns.TURN_SECONDS", 60), mock.patch("quoring._rivalry.TURN_SECONDS", 60):
             self.play(scenario)
 
     def test_a_read_that_is_too_old_or_has_failed_is_not_shared(self):
@@ -68,56 +73,83 @@ class PythonTurns(ClientsTest):
             await asyncio.gather(*(call(*pair) for pair in [keys, keys[::-1]] * 8))
             self.assertEqual(sum([(await db.get(key)).number for key in keys]), 16 + len(inner_calls))
 
-        with mock.patch("quoring._rivalry.TURN_SECONDS", 600):
+        with mock.patch("quoring._turns.TURN_SECONDS", 600):
             self.play(scenario)
 
-    def test_a_young_call_that_is_cancelled_lets_no_further_one_pass(self):
+    def test_the_youngest_goes_next_after_a_turn_without_a_result(self):
         async def scenario(db):
-            first, old, young, late = (Turn(db._connection.lines) for _ in range(4))
-            self.assertEqual([turn.ask(["a"], 600) for turn in (young, old, late)], [True, False, False])
-            young.end(is_served=False)
-            self.assertEqual([turn.ask(["a"], 600) for turn in (late, first)], [False, True])
+            turns = first, second, third, youngest = [new_turn(db) for _ in range(4)]
+            self.assertEqual([turn.ask(["a"], ["a"]) for turn in turns], [True, False, False, False])
             first.end(is_served=False)
-            self.assertEqual([turn.ask(["a"], 600) for turn in (old, late)], [False, True])
-            for turn in old, late:
+            waiting = asyncio.create_task(second.wait())
+            self.assertTrue(await youngest.wait())
+            await asyncio.sleep(0)
+            self.assertFalse(waiting.done())
+            youngest.end(is_served=True)
+            self.assertEqual((await waiting, third.is_held), (True, False))
+            for turn in second, third:
                 turn.end(is_served=True)
 
-        with mock.patch("quoring._turns.RUSH_SECONDS", 600):
-            self.play(scenario)
+        self.play(scenario)
+
+    def test_a_call_with_two_keys_neither_blocks_nor_starves(self):
+        async def scenario(db):
+            turns = of_a, both, of_b, later = [new_turn(db) for _ in range(4)]
+            claims = zip(turns, ["a", "ab", "b", "b"], strict=True)
+            self.assertEqual([turn.ask(keys, keys) for turn, keys in claims], [True, False, True, False])
+            of_a.end(is_served=True)
+            of_b.end(is_served=True)
+            self.assertEqual((await both.wait(), later.is_held), (True, False))
+            for turn in both, later:
+                turn.end(is_served=True)
+
+        self.play(scenario)
+
+    def test_only_a_writer_and_a_reader_are_rivals(self):
+        async def scenario(db):
+            turns = [new_turn(db) for _ in range(4)]
+            claims = [(["config"], ["sum"]), (["config"], ["sum"]), ([], ["config"]), (["sum"], [])]
+            may_run = [turn.ask(*claim) for turn, claim in zip(turns, claims, strict=True)]
+            self.assertEqual(may_run, [True, True, False, False])
+            for turn in turns:
+                turn.end(is_served=True)
+
+        self.play(scenario)
 
     def test_a_slow_run_has_a_short_backoff(self):
         async def scenario(db):
-            rivalry = Rivalry(db._connection.lines, 600, is_patient=True)
-            rivalry.began -= 1000 * MAX_BACKOFF_SECONDS
+            rivalry = Rivalry(db._connection.lines, call := Call(600, is_patient=True))
+            call.run = 1000 * MAX_BACKOFF_SECONDS
             self.assertLessEqual(max(rivalry._back_off() for _ in range(40)), 2 * MAX_BACKOFF_SECONDS)
 
         self.play(scenario)
 
-    def test_a_function_that_keeps_losing_lets_others_pass(self):
+    def test_every_kind_of_outside_write_is_noticed(self):
         async def scenario(db):
-            async def doomed(tx):
-                await increment(tx, "doomed/n")
-                await tx.get("doomed/price")
-                await db.add("doomed/price")
+            cell = "slips", "a b", "c"
+            slips = {
+                "put": lambda: db.put("slips/a b", ""),
+                "cell": lambda: db.append(cell, "x"),
+                "row": lambda: db.write_row(*cell[:2], {"new": ""}),
+                "deleted row": lambda: db.delete_row(*cell[:2]),
+                "batch": lambda: db.batch(ops.add("slips/../n")),
+                "message": lambda: db.message("SET", "slips/m", ""),
+                "range": lambda: db.delete_range("slips/"),
+                "task": lambda: asyncio.wait([asyncio.create_task(db.add("slips/n"))]),
+            }
 
-            loser = asyncio.create_task(db.transact(doomed))
-            for _ in range(20):
-                await db.transact(lambda tx: increment(tx, "doomed/n"))
-            self.assertTrue(loser.cancel())
-            await asyncio.wait([loser])
+            async def function(tx):
+                next(runs)
+                await db.txn(ops.put("slips/k", ""), ops.put(cell, ""))
+                await asyncio.gather(tx.list("slips/"), tx.rows("slips"))
+                await slip()
+                tx.put("slips-done", "")
 
-        self.play(scenario)
-
-    def test_readers_of_a_changing_key_form_no_line(self):
-        async def scenario(db):
-            async def read(tx):
-                self.assertEqual(db._connection.lines.by_key, {})
-                tx.put("shared/own", str(await tx.get("shared/config")))
-                if next(runs) < 4:
-                    await db.add("shared/config")
-
-            runs = itertools.count()
-            await db.transact(read)
+            for name, slip in slips.items():  # noqa: B007
+                runs = itertools.count()
+                with self.subTest(name), self.assertRaisesRegex(Conflict, "slips.*outside"):
+                    await db.transact(function)
+                self.assertEqual(next(runs), 3)
 
         self.play(scenario)
 

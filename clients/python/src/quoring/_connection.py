@@ -34,6 +34,7 @@ from ._births import (
     Scope,
     birth_in,
 )
+from ._calls import current_scope
 from ._credentials import Token
 from ._failures import Failure, Remedy, Schedule
 from ._gate import Gate, Ticket
@@ -162,7 +163,7 @@ class Connection:
         self._time = ClusterTime()
         self._births = KeptBirths()
         self._doubted: deque[str] = deque(maxlen=MAX_DOUBTED_KEYS)
-        self._seeds = urls
+        self.seeds = urls
         self._tls = tls
         self._discovery_at = 0.0 if discovers else math.inf
         self._leaders = Leaders(runtime) if finds_leaders else None
@@ -173,7 +174,7 @@ class Connection:
         self._furnish(urls)
 
     def _node(self, url: str) -> Node:
-        return Node(self.runtime, url, self._tls, None if url in self._seeds else self._cluster)
+        return Node(self.runtime, url, self._tls, None if url in self.seeds else self._cluster)
 
     def _furnish(self, urls: list[str]) -> None:
         """Makes all that belongs to one process and one event loop."""
@@ -321,9 +322,12 @@ class Connection:
         `patience` is the time for one attempt. If it is given, no `Retry-After` of a 503 delays a retry longer.
         """
         self.settle()
-        timeout, began = timeout or self.timeout, clock()
+        timeout, began, scope = timeout or self.timeout, clock(), current_scope()
         gate, ticket = self._lanes[request.lane], Ticket(request.waits_since if request.lane == "wait" else began)
         try:
+            if scope and request.is_write:
+                for run in scope.runs:
+                    run.note(request, self.seeds, scope.is_transaction, ticket)
             if request.lane == "wait":
                 # A wait without a connection polls instead, at growing distances, so that no wait starves another.
                 pause = max(min(began - request.waits_since, self.heartbeat), request.poll_seconds)
@@ -337,6 +341,9 @@ class Connection:
         except Failure as failure:
             if failure.remedy is Remedy.NONE:
                 gate.served_at = clock()
+            if scope and not failure.error.may_have_been_applied:
+                for run in scope.runs:
+                    run.spoilers.pop(ticket, None)
             raise
         except BaseException:
             # The caller may repeat a write that it has cancelled.
@@ -514,13 +521,13 @@ class Connection:
             if isinstance(failure, Failure) and failure.remedy is not Remedy.NONE:
                 self._discovery_at = now + _failures.SILENT_PAUSE_SECONDS
             log.warning("cannot learn the other nodes from %s: %s", node.url, failure)
-        if node.url not in self._seeds:
+        if node.url not in self.seeds:
             self._cancel_discovery()
             self._cancel_discovery = self.runtime.spawn("discovery", self._ask_seeds)
 
     async def _ask_seeds(self) -> None:
         """Asks the given addresses which cluster they lead to. They may be down, so no call waits for this."""
-        for node in self.nodes[: len(self._seeds)]:
+        for node in self.nodes[: len(self.seeds)]:
             with contextlib.suppress(Failure, QuoringError):
                 return await self._learn(node, math.inf)
 
@@ -534,12 +541,12 @@ class Connection:
         found, cluster = self.urls_in(response), parse(response).get("cluster") or self._cluster
         with process().guard:
             before, is_same = self.nodes, cluster == self._cluster
-            if node.is_closed or node not in before or not (is_same or node.url in self._seeds):
+            if node.is_closed or node not in before or not (is_same or node.url in self.seeds):
                 return
             self._cluster = cluster
             # The first addresses stay, because a client may be unable to reach those that the nodes advertise.
-            known = {other.url: other for other in before if is_same or other.url in self._seeds}
-            urls = list(dict.fromkeys(self._seeds + found))[: max(MAX_NODES, len(self._seeds))]
+            known = {other.url: other for other in before if is_same or other.url in self.seeds}
+            urls = list(dict.fromkeys(self.seeds + found))[: max(MAX_NODES, len(self.seeds))]
             self.nodes = [known.get(url) or self._node(url) for url in urls]
             if self.current not in self.nodes:
                 self.current = node if node in self.nodes else self.nodes[0]

@@ -10,7 +10,9 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import TypeVar
 
 from . import _checks
+from ._calls import Call, Scope, current_scope, entered
 from ._connection import is_passing
+from ._outside import MAX_SPOILED_RUNS, OutsideWrites
 from ._reads import Outdated, Reads
 from ._rivalry import Rivalry
 from ._runtime import Runtime, clock
@@ -35,25 +37,39 @@ async def transact(data: Transactions, function: Function[T], timeout: Duration 
     connection = data._connection
     seconds = connection.timeout if timeout is None else _checks.seconds(timeout, "timeout")
     connection.settle()
-    rivalry, is_served = Rivalry(connection.lines, seconds, is_patient=timeout is None), False
+    call, around = Call(seconds, is_patient=timeout is None), current_scope()
+    own = Scope(call, around.runs if around and call.outer else (), is_transaction=True)
+    rivalry, is_served, spoiled_runs = Rivalry(connection.lines, call), False, 0
     late = Unavailable(f"the transaction was not applied, because it has taken more than {seconds:g} s")
 
     async def send(items: Sequence[Condition | Operation]) -> list[Members]:
-        if (left := rivalry.deadline - clock()) <= 0:
+        if (left := call.left()) <= 0:
             raise late
-        return await data._txn(items, None, max(left, MIN_REQUEST_SECONDS))
+        with entered(own), call.requesting():
+            try:
+                return await data._txn(items, None, max(left, MIN_REQUEST_SECONDS))
+            except QuoringError as error:
+                if is_passing(error):
+                    call.overdue_at = clock()
+                raise
 
     # Another view may have a session, which has to see its own answers.
     async def read(named: dict[Hashable, Operation]) -> list[Members]:
         return await rivalry.read((id(data), *named), lambda: send([*named.values()]))
 
+    async def run(tx: AsyncTransaction) -> T:
+        with entered(Scope(call, (*own.runs, outside), is_transaction=False)):
+            return await function(tx)
+
     source = Source(read)
     try:
         while True:
-            reads, writes, rivalry.began = Reads(source, len(fences())), Writes(), clock()
+            reads, writes = Reads(source, len(fences())), Writes()
+            outside = OutsideWrites(reads, connection.seeds, is_forbidden=spoiled_runs == MAX_SPOILED_RUNS)
+            rivalry.begin_run()
             try:
                 await source.begin_run()
-                result = await _run(function, (reads, writes), send, fences, rivalry, connection.runtime)
+                result = await _run(run, (reads, writes), send, fences, rivalry, connection.runtime)
                 is_served = True
                 return result
             except (Outdated, Unavailable) as error:
@@ -67,15 +83,30 @@ async def transact(data: Transactions, function: Function[T], timeout: Duration 
                 # A function that refuses a sold-out order moves its line on, too.
                 is_served = not (isinstance(error, QuoringError) and is_passing(error))
                 raise
-            source.end_run(bool(writes.by_cell))
-            if not await rivalry.after_conflict(last.condition, reads, writes):
+            finally:
+                outside.has_ended = True
+            if spoilers := [*outside.spoilers.values()]:
+                spoiled_runs += 1
+                # A function may run further functions, so it gets a last run, in which such a commit is refused.
+                if spoiled_runs >= MAX_SPOILED_RUNS + all(spoiler.is_transaction for spoiler in spoilers):
+                    is_served = True
+                    raise _conflict(spoilers[0].explain(), spoilers[0].failed)
+            source.end_run(bool(writes.by_cell), outside.has_any)
+            if not await rivalry.after_conflict(reads, writes):
                 break
     finally:
+        call.has_ended = True
         rivalry.turn.end(is_served)
-    runs = rivalry.conflicts
-    conflict = Conflict(f"the transaction has met a conflict in {runs} runs within {seconds:g} s; at last, {last}")
-    conflict.failed = last.failed
-    raise conflict
+    if rivalry.has_met_outage():
+        raise Unavailable(f"{late}: the cluster was late in answering it, or the functions that it has waited for")
+    text = f"the transaction has met a conflict in {rivalry.conflicts} runs within {seconds:g} s; at last, {last}"
+    raise _conflict(text, last.condition)
+
+
+def _conflict(text: str, failed: Condition) -> Conflict:
+    conflict = Conflict(text)
+    conflict.failed = failed
+    return conflict
 
 
 async def _run(
@@ -99,8 +130,7 @@ async def _run(
 
     try:
         try:
-            with rivalry.turn.running():
-                result = await function(AsyncTransaction(reads, writes))
+            result = await function(AsyncTransaction(reads, writes))
         finally:
             reads.has_ended = True
         # A task that the function has started and forgotten fails the run with its first call.

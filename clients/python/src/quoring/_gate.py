@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 import bisect
+import contextlib
 import math
 import threading
 from operator import attrgetter
 
+from ._calls import running_call
 from ._runtime import Runtime, Signal, clock
 
-_SINCE = attrgetter("since")
+_AGE = attrgetter("age")
 
 
 class Ticket:
     """One caller's claim. The caller must `leave` with it in any case, so no interruption can lose a place."""
 
-    __slots__ = ("signal", "since")
+    __slots__ = ("age", "signal", "since")
 
     def __init__(self, since: float) -> None:
-        self.since = since
+        self.since = self.age = since
         self.signal: Signal | None = None
 
 
@@ -39,7 +41,10 @@ class Gate:
                 self._inside.add(ticket)
                 return True
             ticket.signal = self._runtime.signal()
-            bisect.insort(self._queue, ticket, key=_SINCE)
+            # Otherwise each function of a burst would get one request further before the first one ends.
+            if call := running_call():
+                ticket.age = min(ticket.age, call.age)
+            bisect.insort(self._queue, ticket, key=_AGE)
             return False
 
     async def enter(self, ticket: Ticket, seconds: float) -> bool:
@@ -55,10 +60,11 @@ class Gate:
         Time counts only since the cluster has last served a caller ahead. For example, 10,000 puts with a timeout of
         15 s all succeed at 500 a second. If the cluster is down, they all fail after 15 s.
         """
-        while (left := min((began := max(ticket.since, self.served_at)) + seconds, until) - clock()) > 0:
-            if ticket in self._inside:
-                return began
-            await self._wait(ticket, left)
+        with call.waiting(self) if (call := running_call()) else contextlib.nullcontext():
+            while (left := min((began := max(ticket.since, self.served_at)) + seconds, until) - clock()) > 0:
+                if ticket in self._inside:
+                    return began
+                await self._wait(ticket, left)
         return None
 
     def leave(self, ticket: Ticket) -> None:

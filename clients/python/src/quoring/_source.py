@@ -61,11 +61,15 @@ class Source:
         self._requests += 1
         return await self._send(asked)
 
-    def end_run(self, has_writes: bool) -> None:
+    def end_run(self, has_writes: bool, writes_outside: bool) -> None:
+        # A write through the client would outdate what was fetched before the run, and fail each commit.
+        if has_writes and writes_outside:
+            self._wanted = {}
+            return
         if self._requests < 2 and not self._wanted:
             return
         # A reader that follows changing names may come back to those of earlier runs.
         both = self._wanted | self._asked
-        fits = len(both) <= MAX_TRANSACTION_ITEMS and sum(it.kind == "list" for it in both.values()) <= MAX_RANGES
+        fits = len(both) <= MAX_TRANSACTION_ITEMS and sum(it.kind != "get" for it in both.values()) <= MAX_RANGES
         wanted = both if fits and not has_writes else self._asked
         self._wanted = wanted if len(wanted) <= MAX_TRANSACTION_ITEMS else {}

@@ -1,71 +1,58 @@
-"""Lets a client's functions take turns for the keys and ranges that they compete for. No result depends on this.
+"""Lets a client's functions take turns, as docs/internals/clients.md describes. No result depends on this.
 
-A call waits in the lines of all its keys, and holds none meanwhile. All lines have one order, by age, so calls cannot
-wait for each other in a circle. But a function may run a further function during its turn. That inner call goes to the
-front, and does not wait for a holder that has an inner call too. For example, the holder of `a` needs `b` inside, and
-the holder of `b` needs `a`. The second inner call takes its key at once, which costs the first holder one more run.
-
-A function may also hang, or wait for a call in another thread. If a line stands still, its youngest call goes next.
+Two calls are rivals if one writes what the other reads. A call waits in a line only for an older rival that has its
+turn, and holds nothing meanwhile. So the oldest call never starves, and calls cannot wait in a circle. For example, a
+transfer from `a` to `b` waits for `a`, while younger calls use `b`. Once `a` is free, the transfer has its turn. It
+lets the younger holder of `b` end its run, and all other users of `b` wait.
 """
 
 from __future__ import annotations
 
 import bisect
-import contextlib
 import dataclasses
 import itertools
 import math
 import threading
-from collections.abc import Hashable, Iterable, Iterator
-from contextvars import ContextVar
+from collections.abc import Hashable, Iterable
 from operator import attrgetter
 
+from ._calls import Call
 from ._flights import Flights
 from ._runtime import Runtime, Signal, clock
 
-LOOK_SECONDS = 0.05
-"""How often the youngest call looks whether its line stands still."""
-RUSH_SECONDS = 1.0
-"""How long the youngest go first after the oldest call has run out of time in its turn. The next would expire, too.
-A younger call does not prolong this time, or a trickle of cancelled calls would starve the old ones."""
+TURN_SECONDS = 0.1
+TURN_RUNS = 3
+"""A turn lasts `TURN_SECONDS`, and this many runs more."""
 
-_NUMBER = attrgetter("number")
-_INNER_HEAD_START = 2**62
-_running: ContextVar[Turn | None] = ContextVar("quoring function", default=None)
+_RANK = attrgetter("rank")
+_Claim = tuple[Hashable, bool]
+"""The name of a key, row or range, and whether the call writes it rather than reads it."""
 
 
 @dataclasses.dataclass(slots=True)
 class _Line:
+    """The calls that have a turn with one claim, and the rivals that wait for them, oldest first."""
+
+    holders: list[Turn] = dataclasses.field(default_factory=list)
     waiting: list[Turn] = dataclasses.field(default_factory=list)
-    holder: Turn | None = None
-    freed: int = 0
-    """The moment at which its last holder has left."""
-    stalls_at: float = -math.inf
     served_at: float = -math.inf
-    rushes_until: float = -math.inf
+    overdue_at: float = -math.inf
 
-    def following(self) -> Turn:
-        return self.waiting[-1 if clock() < self.rushes_until else 0]
-
-    def admits(self, turn: Turn) -> bool:
-        is_next = bool(turn.outer and self.holder.inner) if self.holder else self.following() is turn
-        return is_next or (self.waiting[-1] is turn and self.stalls_at <= clock())
-
-    def remove(self, turn: Turn) -> None:
-        """Wakes only the calls that have something to do now, because each thread that wakes slows the holder."""
-        at = bisect.bisect_left(self.waiting, turn.number, key=_NUMBER)
-        if self.waiting[at : at + 1] == [turn]:
-            del self.waiting[at]
-            if 0 < at == len(self.waiting):
-                self.waiting[-1].wake()
-        if self.waiting and not self.holder:
-            self.following().wake()
+    def advance(self) -> None:
+        at = 0
+        while at < len(self.waiting):
+            if (turn := self.waiting[at]).admit() or turn.line is not self:
+                continue
+            # The holder that keeps this call waiting keeps all younger ones waiting too.
+            if not any(holder.may_be_passed() for holder in self.holders):
+                return
+            at += 1
 
 
 class Lines:
     def __init__(self, runtime: Runtime) -> None:
         self.runtime = runtime
-        self.by_key: dict[Hashable, _Line] = {}
+        self.by_key: dict[_Claim, _Line] = {}
         self.flights = Flights(runtime)
         self.last_loss: tuple[float, list[Hashable]] = (-math.inf, [])
         """When a commit has last failed, and its keys."""
@@ -76,96 +63,165 @@ class Lines:
 class Turn:
     """One call's place in the lines. The call must `end` it in any case."""
 
-    def __init__(self, lines: Lines) -> None:
-        running = _running.get()
-        self.outer: Turn | None = running if running and (running._own or running.outer) else None
-        """The call whose function has made this one, if a turn is held meanwhile."""
-        self.inner: set[Turn] = set()
-        if self.outer:
-            self.outer.inner.add(self)
-        self.number: int = next(lines.numbers) - (_INNER_HEAD_START if self.outer else 0)
-        self.signal: Signal | None = None
-        self.is_woken = False
+    def __init__(self, lines: Lines, call: Call) -> None:
+        outer = call.outer and call.outer.turn
+        self._outer: Turn | None = outer if outer and (outer._held or outer._outer) else None
+        """The call whose function has made this one, if a turn is held meanwhile. This call counts as older."""
+        depth = self._outer.rank[0] - 1 if self._outer else 0
+        self.rank: tuple[int, float, int] = (depth, call.age, next(lines.numbers))
+        self.line: _Line | None = None
+        self.left_line: int | None = None
+        """The moment at which it has got its turn, if it has waited for that in a line."""
+        self.has_lost = False
+        """Whether the call has lost a run that began in its turn."""
         self._lines = lines
-        self._own: dict[Hashable, _Line] = {}
-        self._seconds = 0.0
-        self._is_waiting = False
+        self._call = call
+        self._claims: list[_Claim] = []
+        self._held: dict[_Claim, _Line] = {}
+        self._inner: set[Turn] = set()
+        self._awaited: set[Turn] = set()
+        """The younger rivals whose runs were under way when this call got its turn."""
+        self._awaiting: list[Turn] = []
+        self._ends_at = self._served_at = self._joined_at = -math.inf
+        self._signal: Signal | None = None
+        self._is_woken = self._has_awaited = False
+        call.turn = self
+        if self._outer:
+            self._outer._inner.add(self)
 
-    @contextlib.contextmanager
-    def running(self) -> Iterator[None]:
-        """Encloses a run of the call's function."""
-        before = _running.get()
-        try:
-            _running.set(self)
-            yield
-        finally:
-            # A coroutine that is collected ends in another context.
-            if _running.get() is self:
-                _running.set(before)
+    @property
+    def is_held(self) -> bool:
+        return bool(self._held)
 
-    def ask(self, keys: Iterable[Hashable], seconds: float) -> bool:
-        """Gives up any other keys, and asks to have these for some time. Returns whether the call has them now."""
+    @property
+    def served_at(self) -> float:
+        return max(self._served_at, line.served_at) if (line := self.line) else self._served_at
+
+    def _length(self) -> float:
+        return TURN_SECONDS + TURN_RUNS * self._call.run
+
+    def may_be_passed(self) -> bool:
+        return self.has_lost and self._call.run > TURN_SECONDS
+
+    def _is_too_slow_for(self, other: Turn) -> bool:
+        return self._call.run > other._length()
+
+    def ask(self, read: Iterable[Hashable], written: Iterable[Hashable]) -> bool:
+        """Asks for a turn with these claims in place of any others. Returns whether the call may run now."""
         with self._lines.guard:
-            self._leave()
-            self._own = {key: self._lines.by_key.setdefault(key, _Line()) for key in keys}
-            self._seconds, self._is_waiting = seconds, True
-            for line in self._own.values():
-                bisect.insort(line.waiting, self, key=_NUMBER)
-            return self._take()
+            self._claims = [*((name, False) for name in read), *((name, True) for name in written)]
+            return self._renew(awaits=True)
 
-    def _take(self) -> bool:
+    def leave(self) -> None:
+        self.ask((), ())
+
+    def _renew(self, awaits: bool) -> bool:
+        """Gives the turn up and asks again. No younger call gets in between."""
+        held, self._held, self._awaited = self._held, {}, set()
+        for line in held.values():
+            line.holders.remove(self)
+            line.overdue_at = max(line.overdue_at, self._call.overdue_at)
+        while self._awaiting:
+            (older := self._awaiting.pop())._awaited.discard(self)
+            older._wake()
+        self._move_to(None)
+        self.admit(awaits)
+        for claim, line in held.items():
+            if line.waiting:
+                line.advance()
+            if not line.holders and not line.waiting and self._lines.by_key.get(claim) is line:
+                del self._lines.by_key[claim]
+        return not self.line and not self._awaited
+
+    def admit(self, awaits: bool = True) -> bool:
+        """Takes the turn, or else joins the line of a rival that the call must wait for."""
+        by_key, now, running = self._lines.by_key, clock(), set[Turn]()
+        for line in self.line, *(by_key.get((name, not is_write)) for name, is_write in self._claims):
+            for holder in line.holders if line else ():
+                if holder._ends_at <= now or (holder.has_lost and holder._is_too_slow_for(self)):
+                    continue
+                if holder.rank < self.rank:
+                    self._move_to(line)
+                    return False
+                # A rival that waits for other calls may be waiting for this one.
+                if awaits and not holder._inner and not holder._awaited:
+                    running.add(holder)
+        self.left_line = self._lines.flights.moment() if self.line else None
+        self._move_to(None)
+        self._awaited, self._has_awaited = running, bool(running)
+        self._ends_at = now + self._length() * (2 if running else 1)
+        for holder in running:
+            holder._awaiting.append(self)
+        for claim in self._claims:
+            self._held[claim] = line = by_key.get(claim) or by_key.setdefault(claim, _Line())
+            line.holders.append(self)
+        self._wake()
+        return True
+
+    def _move_to(self, line: _Line | None) -> None:
+        if (last := self.line) is line:
+            return
+        if last:
+            self._served_at = self.served_at
+            overdue_at = max([last.overdue_at, *(holder._call.last_overdue() for holder in last.holders)])
+            if overdue_at > self._joined_at:
+                self._call.overdue_at = max(self._call.overdue_at, overdue_at)
+            del last.waiting[at := bisect.bisect_left(last.waiting, self.rank, key=_RANK)]
+            if 0 < at == len(last.waiting):
+                last.waiting[-1]._wake()
+        self.line, self._joined_at = line, clock()
+        if line:
+            bisect.insort(line.waiting, self, key=_RANK)
+            if line.waiting[-1] is self:
+                self._wake()
+
+    def _wake(self) -> None:
+        self._is_woken = True
+        if self._signal:
+            self._signal.notify()
+
+    async def wait(self) -> bool:
+        """Waits for the turn, and returns whether it has come in time."""
+        signal = self._signal = self._signal or self._lines.runtime.signal()
+        with self._call.waiting(self, is_line=True):
+            while (left := self._call.left()) > 0:
+                with self._lines.guard:
+                    self._is_woken = False
+                    if (seconds := self._patience(left)) is None:
+                        return True
+                if not await signal.until(lambda: self._is_woken, min(seconds, left)):
+                    self._look()
+        return False
+
+    def _patience(self, left: float) -> float | None:
+        """Returns how long the call sleeps before it looks for itself, or `None` if it may run."""
+        if self._awaited and (seconds := self._ends_at - self._length() - clock()) > 0:
+            return seconds
+        # An older rival may have got its turn while this call was waiting for younger ones.
+        if not self.line and (not self._has_awaited or self._renew(awaits=False)):
+            return None
+        # Each thread that wakes slows the holder, so only the youngest call looks whether the holder's turn is over.
+        return TURN_SECONDS if self.line and self.line.waiting[-1] is self else max(left / 2, TURN_SECONDS)
+
+    def _look(self) -> None:
         with self._lines.guard:
-            self.is_woken = False
-            if self._is_waiting and all(line.admits(self) for line in self._own.values()):
-                self._is_waiting = False
-                for line in self._own.values():
-                    line.holder, line.stalls_at = self, clock() + self._seconds
-                    line.remove(self)
-            return not self._is_waiting
-
-    async def wait(self, deadline: float, is_patient: bool) -> float:
-        """Waits for the turn, or the deadline, which it returns. A patient call counts no time while its line moves."""
-        grace = deadline - clock() if is_patient else -math.inf
-        self.signal = self.signal or self._lines.runtime.signal()
-        while self._is_waiting:
-            deadline = max(deadline, *(line.served_at + grace for line in self._own.values()))
-            if (left := deadline - clock()) <= 0 or self._take():
-                break
-            is_last = any(line.waiting[-1] is self for line in self._own.values())
-            await self.signal.until(lambda: self.is_woken, min(left, LOOK_SECONDS) if is_last else left)
-        return deadline
-
-    def freed(self) -> int:
-        """Returns the moment at which the last of its lines became free."""
-        return max((line.freed for line in self._own.values()), default=0)
-
-    def wake(self) -> None:
-        self.is_woken = True
-        if self.signal:
-            self.signal.notify()
-
-    def step_back(self) -> None:
-        self._leave()
-        self.number = next(self._lines.numbers)
+            if not (line := self.line):
+                return
+            if self._call.left() <= self._call.seconds / 2:
+                for holder in line.holders:
+                    holder.has_lost |= holder._is_too_slow_for(self)
+            self.admit()
 
     def end(self, is_served: bool) -> None:
-        if self.outer:
-            self.outer.inner.discard(self)
-            self.outer = None
-        for line in self._own.values():
-            if is_served:
-                line.served_at = clock()
-            elif line.holder is self and all(self.number < other.number for other in line.waiting[:1]):
-                line.rushes_until = clock() + RUSH_SECONDS
-        self._leave()
-
-    def _leave(self) -> None:
         with self._lines.guard:
-            own, self._own = self._own, {}
-            for key, line in own.items():
-                if line.holder is self:
-                    line.holder, line.stalls_at = None, clock() + self._seconds
-                    line.freed = self._lines.flights.moment()
-                line.remove(self)
-                if not line.holder and not line.waiting and self._lines.by_key.get(key) is line:
-                    del self._lines.by_key[key]
+            if self._outer:
+                self._outer._inner.discard(self)
+            self._outer, self._claims, self._ends_at, self._call.turn = None, [], -math.inf, None
+            for line in self._held.values():
+                # Younger calls that pass a loser do not stop its clock, or it would never end.
+                if is_served and line.waiting and self.rank < line.waiting[0].rank:
+                    line.served_at = clock()
+                # Under overload the oldest calls are cancelled in their turns, and only young ones have time to finish.
+                if not is_served and line.waiting:
+                    line.waiting[-1].admit()
+            self._renew(awaits=False)

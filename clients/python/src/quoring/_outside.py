@@ -1,0 +1,93 @@
+"""Notices when a function changes what it has read through a client, and not through its transaction.
+
+Such a write spoils its own run. For example, a function reads a balance and calls `db.add` for `tx.add`. Each run
+charges the account and then fails to commit, so running it until the timeout would charge hundreds of times.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection
+from typing import NamedTuple
+from urllib.parse import unquote
+
+from ._connection import Request
+from ._reads import Outdated, Reads, Span, cell_of, key_of
+from ._values import Cell, Members, RowName
+from .errors import Conflict
+from .ops import Condition
+
+MAX_SPOILED_RUNS = 3
+
+_UNCHANGING = ("get", "list", "touch")
+
+
+class Spoiler(NamedTuple):
+    written: Cell | RowName
+    failed: Condition
+    is_transaction: bool
+    """Whether a further function has committed the write."""
+
+    def explain(self) -> str:
+        name = key_of(self.written) if isinstance(self.written, Cell) else self.written
+        by = "a further function" if self.is_transaction else "the client"
+        return (
+            f"the function reads {name if isinstance(name, str) else tuple(name)!r} and then changes it through {by}, "
+            f"which has spoiled {MAX_SPOILED_RUNS} of its runs; those outside writes were applied, and the function's "
+            "transaction was not; write through the function's transaction"
+        )
+
+
+class OutsideWrites:
+    """The writes with which one run has changed its own reads."""
+
+    def __init__(self, reads: Reads, servers: Collection[str], is_forbidden: bool) -> None:
+        self.spoilers: dict[object, Spoiler] = {}
+        self.has_any = False
+        """Whether the run has written outside at all, also before its reads."""
+        self.has_ended = False
+        self._reads = reads
+        self._servers = servers
+        self._is_forbidden = is_forbidden
+
+    def note(self, request: Request, servers: Collection[str], is_transaction: bool, token: object) -> None:
+        """Takes a write before it is sent, because the function may not await it."""
+        if self.has_ended or not any(server in self._servers for server in servers):
+            return
+        self.has_any = True
+        for name in _written_by(request, self._reads):
+            for failed in self._reads.changed_by([name]).values():
+                spoiler = self.spoilers[token] = Spoiler(name, failed, is_transaction)
+                if self._is_forbidden:
+                    self._reads.failure = Outdated(failed)
+                    raise Conflict(spoiler.explain())
+                return
+
+
+def _name_in(item: Members) -> Cell | RowName:
+    if "key" in item:
+        return cell_of(item["key"])
+    return Cell(item["table"], item["row"], item["column"]) if "column" in item else RowName(item["table"], item["row"])
+
+
+def _written_by(request: Request, reads: Reads) -> list[Cell | RowName]:
+    """Reads the request itself, so that no kind of call can be forgotten."""
+    route, *names = (unquote(segment) for segment in request.path[1:].split("/"))
+    query = request.query or {}
+    if route in ("txn", "batch", "message"):
+        body = json.loads(request.body or b"")
+        items = [body] if route == "message" else body["then"] if route == "txn" else body
+        return [_name_in(item) for item in items if item.get("op") not in _UNCHANGING]
+    if route not in ("kv", "data"):
+        return []
+    if len(names) == (route == "data"):
+        prefix, start, end = (str(query.get(bound) or "") for bound in ("prefix", "from", "to"))
+        deleted = Span(names[0] if names else None, prefix, start, end or None)
+        return [cell for cell, entry in reads.cells.copy().items() if entry and cell in deleted]
+    if route == "data" and len(names) == 2:
+        row = RowName(*names)
+        return [Cell(*row, column) for column in json.loads(request.body)] if request.body else [row]
+    # A new TTL changes no version.
+    if request.method == "PATCH" and "op" not in query:
+        return []
+    return [cell_of("/".join(names)) if route == "kv" else Cell(*names)]
