@@ -51,6 +51,7 @@ use tokio::net::TcpListener;
 pub use self::address_limits::Share;
 #[doc(hidden)]
 pub use self::data::scan::{RowPage, list};
+pub(crate) use self::input::after::names_after;
 pub use self::{
     audit::file::AuditLog,
     context::{Context, Download, Identity, JoinFuture, NodeInfo, PeerSocket, PeerStream, Role},

@@ -62,12 +62,14 @@ const READ: &[Param] = &[Consistency, MaxStale, Wait, IfMatch, IfNoneMatch];
 const WRITE: &[Param] = &[Ttl, ExpiresAt, Lease, IfMatch, IfNoneMatch, IdempotencyKey, Birth, Slot];
 const UPDATE: &[Param] = &[NewTtl, Op, Min, Max, Lease, IfMatch, IfNoneMatch, IdempotencyKey, Birth, Slot];
 const REMOVE: &[Param] = &[IfMatch, IfNoneMatch, IdempotencyKey, Birth, Slot];
+#[rustfmt::skip]
 const KEYS: &[Param] =
-    &[Prefix, From, To, Order, Reverse, Delimiter, Count, Limit, Cursor, KeyValues, Consistency, MaxStale];
+    &[Prefix, From, To, AfterName, Order, Reverse, Delimiter, Count, Limit, Cursor, KeyValues, Consistency, MaxStale];
+#[rustfmt::skip]
 const ROWS: &[Param] =
-    &[Prefix, From, To, Order, Reverse, Delimiter, Count, Limit, Cursor, Values, Consistency, MaxStale];
-const TABLES: &[Param] = &[Limit, Cursor, Consistency, MaxStale];
-const ROW: &[Param] = &[Limit, Cursor, Values, Consistency, MaxStale];
+    &[Prefix, From, To, AfterName, Order, Reverse, Delimiter, Count, Limit, Cursor, Values, Consistency, MaxStale];
+const TABLES: &[Param] = &[AfterName, Limit, Cursor, Consistency, MaxStale];
+const ROW: &[Param] = &[AfterName, Limit, Cursor, Values, Consistency, MaxStale];
 const WATCH: &[Param] =
     &[Prefix, WatchedKey, WatchedRow, Column, Values, Start, After, LastEventId, Progress, Wait];
 const RANGE: &[Param] = &[Prefix, From, To, All, Cursor];
@@ -140,7 +142,7 @@ pub(super) static ROUTES: &[Route] = &[
     ]),
     data("/leases", Tag::Leases, About::Lease, &[
         op(Get, "List the caller's leases", run!(leases::list), Needs::Token, Reads)
-            .with(&[Limit, Cursor], Nothing, Shows(of::<leased::LeasePage>), &[200]),
+            .with(&[AfterName, Limit, Cursor], Nothing, Shows(of::<leased::LeasePage>), &[200]),
         op(Post, "Grant a lease", run!(leases::grant), Rows(Write), Changes)
             .with(&[LeaseTtl, IdempotencyKey, Birth], Nothing, Begun(of::<leased::NewLease>), &[201]),
     ]),
@@ -154,7 +156,7 @@ pub(super) static ROUTES: &[Route] = &[
     ]),
     data("/locks", Tag::Leases, About::Lock, &[
         op(Get, "List the locks that are held", run!(locks::list), Locks(List), Reads)
-            .with(&[Prefix, Limit, Cursor], Nothing, Shows(of::<leased::Locks>), &[200]),
+            .with(&[Prefix, AfterName, Limit, Cursor], Nothing, Shows(of::<leased::Locks>), &[200]),
     ]),
     open_ended_data("/locks/{name}", Tag::Leases, About::Lock, &[
         op(Get, "Show the holder of a lock", run!(locks::get), Locks(Read), Reads)

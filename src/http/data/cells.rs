@@ -269,6 +269,9 @@ pub(super) async fn touch(mut call: Call) -> Result<Response, Problem> {
     if call.params()?.get("lease")?.is_some() {
         return Err(Problem::invalid("'lease' needs a PUT, or an update with ?op=; nothing was done"));
     }
+    if call.params()?.get("min")?.is_some() || call.params()?.get("max")?.is_some() {
+        return Err(Problem::invalid("'min' and 'max' need ?op=add; nothing was done"));
+    }
     let ttl_ms = call.params()?.new_ttl_ms()?;
     let cell = call.take_cell()?;
     match change(&call, &cell, Action::Touch { column: cell.column.clone(), ttl_ms }, ttl_ms).await? {

@@ -79,7 +79,8 @@ pub(crate) async fn keys(call: Call) -> Result<Response, Problem> {
 
 /// `GET /data`: the tables.
 pub(crate) async fn tables(call: Call) -> Result<Response, Problem> {
-    let list = List::Tables(call.params()?.consistency()?);
+    let params = call.params()?;
+    let list = List::Tables(params.consistency()?, params.bound("after")?.map(str::to_owned));
     serve(call, list).await
 }
 
@@ -87,7 +88,8 @@ pub(crate) async fn tables(call: Call) -> Result<Response, Problem> {
 enum List {
     Rows(Selection, Option<ByName>),
     Keys(Selection, Option<ByName>),
-    Tables(Consistency),
+    /// With the name that they must follow.
+    Tables(Consistency, Option<String>),
 }
 
 /// A page of any list: its lines, where to continue and, for a stale read, as of when it is.
@@ -216,7 +218,7 @@ impl List {
         let name = match self {
             List::Rows(selection, _) => format!("rows\n{}", selection.table),
             List::Keys(..) => "keys".into(),
-            List::Tables(_) => "tables".into(),
+            List::Tables(..) => "tables".into(),
         };
         self.by_name().map(|(_, order)| order.name_of(&name)).unwrap_or(name)
     }
@@ -224,14 +226,14 @@ impl List {
     fn table(&self) -> Option<&str> {
         match self {
             List::Rows(selection, _) | List::Keys(selection, _) => Some(&selection.table),
-            List::Tables(_) => None,
+            List::Tables(..) => None,
         }
     }
 
     fn by_name(&self) -> Option<(&Selection, &ByName)> {
         match self {
             List::Rows(selection, order) | List::Keys(selection, order) => Some((selection, order.as_ref()?)),
-            List::Tables(_) => None,
+            List::Tables(..) => None,
         }
     }
 
@@ -240,7 +242,7 @@ impl List {
         match self {
             List::Rows(..) => "rows",
             List::Keys(..) => "keys",
-            List::Tables(_) => "tables",
+            List::Tables(..) => "tables",
         }
     }
 
@@ -254,8 +256,8 @@ impl List {
     ) -> Result<ListPage, Problem> {
         let is_first = after.is_none();
         let mut page = match self {
-            List::Tables(consistency) => {
-                let after = after.map(|cursor| cursor.name);
+            List::Tables(consistency, first_after) => {
+                let after = after.map(|cursor| cursor.name).max(first_after.clone());
                 let page = visible::table_page(backend, caller, *consistency, after, limit, deadline).await?;
                 let lines = page.names.into_iter().map(ListItem::Table).collect();
                 ListPage { lines, next: page.next.map(Cursor::of_name), may_reveal: true, as_of: page.as_of }
@@ -295,10 +297,11 @@ impl List {
         caller: &Caller,
         deadline: Instant,
     ) -> Result<(), Problem> {
-        let List::Rows(selection @ Selection { table, .. }, _) = self else { return Ok(()) };
+        let List::Rows(selection @ Selection { table, .. }, order) = self else { return Ok(()) };
+        let is_all = selection.is_all() && order.as_ref().is_none_or(|order| order.after.is_none());
         // If a shard cannot answer, the empty page is still correct.
         if visible::restriction(caller, table).is_none()
-            && (selection.is_all() || matches!(backend.table_exists(table, deadline).await, Ok(false)))
+            && (is_all || matches!(backend.table_exists(table, deadline).await, Ok(false)))
         {
             return Err(Problem::missing(Missing::Table));
         }
@@ -344,8 +347,8 @@ pub(super) fn bounds(
     Ok(Selection {
         table,
         prefix: params.bound("prefix")?.unwrap_or("").to_owned(),
-        from: params.bound("from")?.map(str::to_owned),
-        to: params.bound("to")?.map(str::to_owned),
+        from: params.boundary("from")?.map(str::to_owned),
+        to: params.boundary("to")?.map(str::to_owned),
         values: false,
         column,
         consistency,
@@ -393,7 +396,7 @@ async fn serve(call: Call, list: List) -> Result<Response, Problem> {
         return stream_all(&call, list, listed, after, limit).await;
     }
     let page_rows = match list {
-        List::Tables(_) => MAX_PAGE_ROWS,
+        List::Tables(..) => MAX_PAGE_ROWS,
         List::Rows(..) | List::Keys(..) => DEFAULT_PAGE_ROWS,
     };
     let (limit, mut memory) = (limit.unwrap_or(page_rows), call.gateway.response_memory.nothing());
@@ -401,7 +404,7 @@ async fn serve(call: Call, list: List) -> Result<Response, Problem> {
         list.page(&Metered::new(backend, &mut memory), &call.caller, after, limit, call.deadline).await?;
     let next = lines.cursor(listed, &call.caller);
     // The list of tables has a `next` only if it is incomplete.
-    let shows_next = next.is_some() || !matches!(list, List::Tables(_));
+    let shows_next = next.is_some() || !matches!(list, List::Tables(..));
     let is_folded = list.by_name().is_some_and(|(_, order)| order.delimiter.is_some());
     let page =
         PageJson { member: list.member(), lines: &lines.lines, is_folded, next: shows_next.then_some(next) };

@@ -7,7 +7,7 @@ use quoring_api::{
     bodies::leases::{ListedLock, Lock, LockAnswer, Locks},
     format::ClusterVersion,
     lease::{LOCKS_TABLE, LockState, MAX_LOCK_WAITERS},
-    names::{NameRange, after_prefix},
+    names::{NameRange, after_name, after_prefix},
 };
 use quoring_core::{
     auth::{Caller, DataRight},
@@ -180,7 +180,8 @@ pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
     let limit = params.limit()?.unwrap_or(MAX_LOCK_PAGE_ROWS).min(MAX_LOCK_PAGE_ROWS);
     let listed = Listed::new("locks", backend.cluster()?);
     let cursor = params.get("cursor")?.map(|text| Cursor::decode(text, listed)).transpose()?;
-    let mut ranges = names::bounded(params.bound("prefix")?.unwrap_or_default(), None, None);
+    let from = params.bound("after")?.map(after_name);
+    let mut ranges = names::bounded(params.bound("prefix")?.unwrap_or_default(), from.as_deref(), None);
     if let Some(patterns) = visible::restriction(&call.caller, LOCKS_TABLE) {
         ranges = names::allowed(&ranges, &patterns);
     }

@@ -9,7 +9,10 @@ use crate::{
         scan::Selection,
         visible,
     },
-    http::{error::Problem, input::params::Params},
+    http::{
+        error::Problem,
+        input::{after::names_after, params::Params},
+    },
 };
 
 /// The parameters of a list by name.
@@ -17,6 +20,8 @@ use crate::{
 pub(super) struct ByName {
     pub(super) reverse: bool,
     pub(super) delimiter: Option<String>,
+    /// The item that the list begins behind.
+    pub(super) after: Option<String>,
     /// Whether only the number of rows is wanted.
     pub(super) count: bool,
 }
@@ -27,6 +32,7 @@ impl ByName {
         let by_name = Self {
             reverse: params.flag("reverse")?,
             delimiter: params.bound("delimiter")?.map(str::to_owned),
+            after: params.bound("after")?.map(str::to_owned),
             count: params.flag("count")?,
         };
         if by_name.count && (by_name.delimiter.is_some() || params.get("limit")?.is_some() || is_stream) {
@@ -38,7 +44,7 @@ impl ByName {
             (None | Some("ring"), false) => Ok(None),
             (None | Some("name"), _) => Ok(Some(by_name)),
             (Some("ring"), true) => Err(Problem::invalid(
-                "'reverse', 'delimiter' and 'count' need 'order=name', not 'order=ring'",
+                "'after', 'reverse', 'delimiter' and 'count' need 'order=name', not 'order=ring'",
             )),
             (Some(_), _) => Err(Problem::invalid("'order' must be 'ring' (the default) or 'name'")),
         }
@@ -59,6 +65,10 @@ impl ByName {
             ranges = names::allowed(&ranges, &visible);
         }
         let fold = self.delimiter.clone().map(|delimiter| Fold { prefix, delimiter });
+        if let Some(after) = &self.after {
+            let rest = names_after(after, self.reverse, fold.as_ref());
+            ranges = ranges.iter().filter_map(|range| range.intersect(rest.as_ref()?)).collect();
+        }
         NameSelection { table, ranges, column, reverse: self.reverse, fold, values, consistency }
     }
 }

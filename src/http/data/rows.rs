@@ -23,7 +23,7 @@ use crate::{
             Consistency, Target,
             across::{Shards as _, min_as_of, scan::MAX_PAGE_BYTES},
         },
-        rpc::shard::{GetRow, ShardPage},
+        rpc::shard::{GetRow, ShardPage, TypedQuery},
     },
     http::{
         error::{Kind, Problem},
@@ -43,7 +43,7 @@ use crate::{
         },
         row_reads::NoColumns,
     },
-    runtime::read_cell::ReadCell,
+    runtime::{clock::Moment, read_cell::ReadCell},
 };
 
 /// `GET` and `HEAD`: the whole row as of one moment or, if a page or no values are requested, a page of
@@ -54,13 +54,15 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
     let params = call.params()?;
     let consistency = params.consistency()?;
     let (values, limit, cursor) = (params.values()?, params.limit()?, params.get("cursor")?);
-    if !values || limit.is_some() || cursor.is_some() {
+    let after = params.bound("after")?.map(str::to_owned);
+    if !values || limit.is_some() || cursor.is_some() || after.is_some() {
         let listed =
             Listed::new(&format!("columns\n{}\n{table}{row}", table.len()), call.backend().cluster()?);
-        let after = cursor.map(|text| Cursor::decode(text, listed)).transpose()?.map(|cursor| cursor.name);
+        let cursor = cursor.map(|text| Cursor::decode(text, listed)).transpose()?;
+        let (is_first, after) = (cursor.is_none(), cursor.map(|cursor| cursor.name).max(after));
         let limit = limit.unwrap_or(DEFAULT_PAGE_ROWS);
         let page = Columns { table, row, after, values, limit, max_bytes: MAX_PAGE_BYTES };
-        return get_page(&call, page, consistency, listed).await;
+        return get_page(&call, (page, is_first), consistency, listed).await;
     }
     let query = GetRow { table: table.clone(), row: row.clone() };
     let scan = pin!(call.backend().ask(Target::Row(&row), query, consistency, call.deadline));
@@ -88,43 +90,62 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
     Ok(response::with_staleness(response, whole.as_of, call.backend().clock()))
 }
 
+/// `is_first` says that no cursor has led to the page, so nothing has shown yet that the row exists.
 async fn get_page(
     call: &Call,
-    mut page: Columns,
+    (mut page, is_first): (Columns, bool),
     consistency: Consistency,
     listed: Listed,
 ) -> Result<Response, Problem> {
-    let is_first = page.after.is_none();
-    let target = Target::Row(&page.row);
+    let has_after = page.after.is_some();
+    let (mut found, as_of) = read_page(call, &mut page, consistency).await?;
+    if is_first && found.as_ref().is_ok_and(|found| found.items.is_empty()) {
+        // Behind its last column, a row looks like one that does not exist.
+        let mut start = Columns { after: None, values: false, limit: 1, ..page.clone() };
+        found = match has_after {
+            true => match read_page(call, &mut start, consistency).await?.0 {
+                Ok(start) if start.items.is_empty() => Err(Missing::Row),
+                start => start.and(found),
+            },
+            false => Err(Missing::Row),
+        };
+    }
+    let ShardPage { items: columns, next } = match found {
+        Ok(found) => found,
+        Err(missing) => {
+            let problem = not_found::problem(call, &page.table, missing).await;
+            return Ok(response::with_staleness(problem.into_response(), as_of, call.backend().clock()));
+        }
+    };
+    let mut columns = ReadCell::decode_columns(columns);
+    reveal_leases(call, &mut columns, consistency).await;
+    let next = next.map(|name| Cursor::of_name(name).encode(listed));
+    let json = RowJson { row: &page.row, columns: &columns, values: page.values, next: Some(next) };
+    Ok(response::with_staleness(call.json_of_read(&json, &columns)?, as_of, call.backend().clock()))
+}
+
+/// A page of a row's columns, or the part of the row's name that does not exist.
+type Found = <Columns as TypedQuery>::Reply;
+
+/// Reads until there is something to show, because a query passes only a limited number of expired cells.
+async fn read_page(
+    call: &Call,
+    page: &mut Columns,
+    consistency: Consistency,
+) -> Result<(Found, Option<Moment>), Problem> {
     let mut passed = None;
-    // Repeat until there is something to show: a query reads a limited number of cells.
-    let (columns, next, as_of) = loop {
-        let reply = call.backend().ask(target, page.clone(), consistency, call.deadline).await?;
+    loop {
+        let reply =
+            call.backend().ask(Target::Row(&page.row), page.clone(), consistency, call.deadline).await?;
         // The replies may come from different replicas: the oldest one determines the age.
         let as_of = passed.map_or(reply.as_of, |passed| min_as_of(passed, reply.as_of));
         match reply.result {
             Ok(ShardPage { items, next: Some(next) }) if items.is_empty() => {
                 (page.after, passed) = (Some(next), Some(as_of));
             }
-            Ok(ShardPage { items, next }) => break (items, next, as_of),
-            Err(missing) => {
-                let problem = not_found::problem(call, &page.table, missing).await;
-                return Ok(response::with_staleness(
-                    problem.into_response(),
-                    reply.as_of,
-                    call.backend().clock(),
-                ));
-            }
+            found => return Ok((found, as_of)),
         }
-    };
-    if is_first && columns.is_empty() {
-        return Err(Problem::missing(Missing::Row));
     }
-    let mut columns = ReadCell::decode_columns(columns);
-    reveal_leases(call, &mut columns, consistency).await;
-    let next = next.map(|name| Cursor::of_name(name).encode(listed));
-    let json = RowJson { row: &page.row, columns: &columns, values: page.values, next: Some(next) };
-    Ok(response::with_staleness(call.json_of_read(&json, &columns)?, as_of, call.backend().clock()))
 }
 
 async fn reveal_leases(call: &Call, columns: &mut [(String, ReadCell)], consistency: Consistency) {

@@ -435,6 +435,12 @@ impl Param {
                 "With 'consistency=bounded': the response shows every write acknowledged this long ago.",
             ),
             Param::After => (false, cursor(), "The position to resume from."),
+            Param::AfterName => (
+                false,
+                bound(),
+                "Only the items that follow this name, or this id of a lease. The list then goes by name, and \
+                 with 'reverse' has the names below this one. A group in 'prefixes' counts as one item.",
+            ),
             Param::LastEventId => {
                 (false, json!({ "type": "string" }), "The same as 'after', which it overrides.")
             }
@@ -485,8 +491,8 @@ impl Param {
             Param::Order => (
                 false,
                 components.request(of::<shapes::ListOrder>),
-                "'name' sorts by the bytes of names, as 'reverse', 'delimiter' and 'count' imply. The \
-                 default is 'ring'.",
+                "'name' sorts by the bytes of names, as 'after', 'reverse', 'delimiter' and 'count' imply. \
+                 The default is 'ring'.",
             ),
             Param::Reverse => (false, flag(), "Whether to list by descending names."),
             Param::KeyValues => (false, flag(), "Whether keys have the fields of a cell, such as 'value'."),
@@ -516,7 +522,9 @@ impl Param {
                 flag(),
                 "Whether a split first prepares the name index of its new shard. The response is 503 until then.",
             ),
-            Param::From => (false, bound(), "The first name, inclusive."),
+            Param::From => {
+                (false, bound(), "The first name, inclusive. Any name may have a zero byte added.")
+            }
             Param::Grace => (
                 false,
                 json!({ "type": "string", "pattern": "^(0|[0-9]+(ms|s|m|h|d|w))$", "default": "0s" }),

@@ -61,7 +61,7 @@ impl Preconditions {
     pub(crate) fn refuse(headers: &HeaderMap) -> Result<(), Problem> {
         if [IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE].iter().any(|name| headers.contains_key(name)) {
             return Err(Problem::invalid(
-                "rows have no ETag and take no conditions; use POST /batch with if_version",
+                "rows have no ETag and take no conditions; use POST /batch with if_version or if_digest",
             ));
         }
         Ok(())

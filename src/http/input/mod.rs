@@ -2,6 +2,7 @@
 //! several operations have in common. Nothing here knows an operation.
 
 pub(crate) mod accept;
+pub(super) mod after;
 pub(super) mod birth;
 pub(super) mod body;
 pub(super) mod conditions;

@@ -4,7 +4,10 @@
 
 use std::{borrow::Cow, time::Duration};
 
-use quoring_api::{command::Timestamp, units};
+use quoring_api::{
+    command::{MAX_NAME_BYTES, Timestamp},
+    units,
+};
 use quoring_core::config::Address;
 
 use super::names::{check_name, percent_decode};
@@ -156,9 +159,19 @@ impl<'a> Params<'a> {
     pub(crate) fn bound(&self, name: &str) -> Result<Option<&str>, Problem> {
         let bound = self.get(name)?.filter(|value| !value.is_empty());
         if let Some(value) = bound {
-            check_name(value)?;
+            check_name(value).map_err(|problem| Problem::invalid(format!("'{name}': {}", problem.detail)))?;
         }
         Ok(bound)
+    }
+
+    /// Works as [`Self::bound`] for a place between names. The place behind a name is that name and a zero
+    /// byte, even if the name has the greatest length.
+    pub(crate) fn boundary(&self, name: &str) -> Result<Option<&str>, Problem> {
+        let boundary = self.get(name)?.filter(|value| !value.is_empty());
+        match boundary.and_then(|value| value.strip_suffix('\0')) {
+            Some(before) if before.len() == MAX_NAME_BYTES => Ok(boundary),
+            _ => self.bound(name),
+        }
     }
 }
 

@@ -16,10 +16,13 @@ use hyper::{
     http::request::Parts,
 };
 
-use super::response::{self, Detail, Response};
+use super::{
+    mistaken::is_own_condition,
+    response::{self, Detail, Response},
+};
 use crate::http::{
     error::{Kind, Problem},
-    input::params::Params,
+    input::params::{self, Params},
     limits::{CONSUL_DISCARD_TIMEOUT, DISCARD_TIMEOUT, MAX_CONSUL_DISCARDED_BYTES, MAX_DISCARDED_BYTES},
     server::signals::ClientConnection,
 };
@@ -94,6 +97,16 @@ pub(super) fn guard(parts: &Parts) -> Result<(), Problem> {
         if params.get(name)?.is_some_and(|value| !value.is_empty() || matches!(name, "ttl" | "lease")) {
             return refuse("parameter", name, why);
         }
+    }
+    if !parts.method.is_safe()
+        && let Some(name) =
+            params::names(parts.uri.query().unwrap_or_default()).find(|name| is_own_condition(name))
+    {
+        return refuse(
+            "parameter",
+            &format!("{name:.40}"),
+            "use ?cas=INDEX, or ?cas=0 for a key that must not exist",
+        );
     }
     let condition = (!parts.method.is_safe()).then_some(("if-none-match", "use ?cas=0"));
     let is_sent = |name: &str| {

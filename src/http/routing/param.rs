@@ -5,6 +5,7 @@
 pub(crate) enum Param {
     Addr,
     After,
+    AfterName,
     All,
     At,
     Birth,
@@ -65,6 +66,8 @@ pub(crate) enum Meaning {
     /// It narrows a list, and so would narrow a deletion. On any other write it says nothing.
     Page,
     Condition,
+    /// It gives a value, to be written or to be compared.
+    Value,
     /// It makes a lock's token a condition.
     Fence,
     /// It says how the body changes the value.
@@ -104,7 +107,7 @@ impl Param {
         use Meaning::*;
         match self {
             Self::Addr | Self::Member => ("addr", Detail),
-            Self::After => ("after", Page),
+            Self::After | Self::AfterName => ("after", Page),
             Self::All => ("all", Page),
             Self::At => ("at", Detail),
             Self::Birth => ("Quoring-Birth", Harmless),

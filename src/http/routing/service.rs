@@ -24,7 +24,7 @@ use super::{
     event_stream,
     explain::{self, Needed},
     metrics::RequestMetrics,
-    mistaken::Guard,
+    mistaken::{Guard, methods},
     request::{Call, WaitContext},
     response::{self, Response},
     retry_after::{WaitEstimator, shard_in_path},
@@ -473,7 +473,7 @@ impl Service {
                 Ok((route, &route.operations[operation]))
             }
             RouteMatch::MethodNotAllowed(route) => {
-                Err(method_not_allowed(&parts.method, self.routes[route].allow()))
+                Err(methods::not_allowed(&parts.method, &self.routes[route]))
             }
             RouteMatch::NotFound if self.dialect == Dialect::Consul => Err(dialect::not_served()),
             RouteMatch::NotFound if ETCD_PATHS.iter().any(|path| parts.uri.path().starts_with(path)) => {
@@ -567,11 +567,6 @@ fn not_empty() -> Problem {
     Problem::invalid(
         "without ?op=add, append or merge, a PATCH of a cell sets only its 'ttl'; to write a value, use PUT",
     )
-}
-
-fn method_not_allowed(method: &Method, allow: String) -> Problem {
-    let detail = format!("{method} is not allowed here; allowed: {allow}");
-    Problem { allow: Some(allow), ..Problem::new(Kind::MethodNotAllowed, detail) }
 }
 
 /// Returns the size of the header lines in bytes: name, colon and space, value, line end.

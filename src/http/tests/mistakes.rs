@@ -77,6 +77,62 @@ async fn a_change_without_conditions_refuses_their_headers() {
 }
 
 #[tokio::test]
+async fn no_write_ignores_one_of_our_words_for_a_condition() {
+    let server = Server::start().await;
+    let words = "version Version verison if_version ifVersion IF-VERSION if-match if_none_match exists if_exists \
+                 digest if_digest ifDigest absent if-absent if if[0] conditions";
+    for (route, operation, path) in operations().filter(|(_, operation, _)| operation.changes()) {
+        let is_data = route.quota == Quota::Data;
+        let form = match route.template {
+            _ if !is_data => "",
+            "/locks/{name}" => "?token=",
+            _ if operation.params.contains(&Param::IfMatch) => "If-Match",
+            _ => "POST /txn",
+        };
+        let of_data = ["cas", "etag", "match"].into_iter().filter(|_| is_data);
+        for word in words.split(' ').chain(of_data) {
+            if operation.params.iter().all(|own| own.name() != word) {
+                assert_refused(&server, operation.verb.as_str(), &format!("{path}?{word}=1"), &[], form)
+                    .await;
+            }
+        }
+    }
+    for word in ["value", "base64"] {
+        assert_refused(&server, "DELETE", &format!("/kv/k?{word}=AA"), &[], "POST /txn").await;
+    }
+    assert_refused(&server, "DELETE", "/data/t/r?digest=AA", &[], "if_digest").await;
+    assert!(
+        server
+            .send("PATCH", "/kv/k?ttl=1h&min=0", &[], b"")
+            .await
+            .problem(400)
+            .to_string()
+            .contains("op=add")
+    );
+    let consul = server.put("/v1/kv/k?version=1", b"v").await;
+    assert!(consul.text().contains("?cas="), "{}", consul.text());
+    assert_eq!(server.model.proposals(), 0);
+    server.put("/kv/k?v=2&ver=3&api-version=4&iframe=5&IFRAME=6", b"v").await.ok();
+    server.get("/kv/k?version=0").await.ok();
+}
+
+#[tokio::test]
+async fn the_wrong_method_for_a_write_names_the_right_one() {
+    let server = Server::start().await;
+    for (method, path, advice) in [
+        ("PUT", "/data/t/r", "use PATCH with a JSON object"),
+        ("POST", "/data/t/r", "use PATCH with a JSON object"),
+        ("POST", "/data/t", "PATCH /data/TABLE/ROW"),
+        ("POST", "/data/t/r/c", "use PUT"),
+        ("POST", "/kv/a/b", "use PUT"),
+        ("PUT", "/kv", "PUT /kv/KEY"),
+    ] {
+        let problem = server.send(method, path, &[], b"{}").await.problem(405).to_string();
+        assert!(problem.contains(advice), "{method} {path}: {problem}");
+    }
+}
+
+#[tokio::test]
 async fn a_misspelling_and_the_word_of_another_store_get_the_right_form() {
     let server = Server::start().await;
     for target in ["/kv?from=b&tp=c", "/kv?from=b&amp;to=c", "/kv?from=b&upto=c"] {

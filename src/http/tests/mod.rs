@@ -1,5 +1,6 @@
 //! Tests of the gateway over real sockets, in front of a model of the cluster.
 
+mod after;
 mod auth;
 mod batch;
 mod by_name;

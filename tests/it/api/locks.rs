@@ -239,3 +239,23 @@ async fn bad_requests_for_locks_are_refused() {
     lock.take(&lease, "").body("x".repeat(4_096)).await.is(200);
     node.put(format!("/locks/{}?lease={lease}", "n".repeat(1_024)), "").await.is(200);
 }
+
+#[tokio::test]
+async fn locks_and_leases_are_listed_after_a_name() {
+    let node = Cluster::shared().await.any();
+    let mut ids: [String; 3] = leases(node).await;
+    ids.sort();
+    for name in ["locks-after/a", "locks-after/b", "locks-after/c"] {
+        token_of(Lock { node, name }.take(&ids[0], "").await);
+    }
+    let listed = async |list: String, member: &str, field: &str| -> Vec<String> {
+        let pages = pages(node.get(list)).await;
+        let items = pages.iter().flat_map(|page| page[member].as_array().unwrap());
+        items.map(|item| item[field].as_str().unwrap().to_owned()).collect()
+    };
+    let locks =
+        listed("/locks?prefix=locks-after/&after=locks-after/a&limit=1".into(), "locks", "name").await;
+    assert_eq!(locks, ["locks-after/b", "locks-after/c"]);
+    let later = listed(format!("/leases?after={}", ids[1]), "leases", "id").await;
+    assert!(later.contains(&ids[2]) && later.iter().all(|id| *id > ids[1]), "{later:?}");
+}

@@ -33,7 +33,8 @@ const REFUSED: [(&str, &str, &str); 16] = [
 ];
 
 /// More of them, which are tried only on requests for data: some of the others take long.
-const REFUSED_FOR_DATA: [(&str, &str, &str); 8] = [
+const REFUSED_FOR_DATA: [(&str, &str, &str); 9] = [
+    ("query", "after", "TOO-LONG"),
     ("query", "order", "size"),
     ("query", "reverse", "yes"),
     ("query", "delimiter", "TOO-LONG"),
@@ -48,7 +49,7 @@ const REFUSED_FOR_DATA: [(&str, &str, &str); 8] = [
 const REFUSED_FOR_WAITS: [(&str, &str, &str); 5] = [
     ("query", "wait", "11m"),
     ("query", "start", "then"),
-    ("query", "after", "-"),
+    ("query", "after", "TOO-LONG"),
     ("query", "row", "TOO-LONG"),
     ("query", "column", "TOO-LONG"),
 ];

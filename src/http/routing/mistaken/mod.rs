@@ -7,11 +7,13 @@
 //! where another route takes the name, or from the [`words`] of other stores. With `Prefer: handling=strict`,
 //! any request refuses every unknown parameter.
 
+pub(super) mod methods;
 mod words;
 
 use hyper::{HeaderMap, Method, http::request::Parts};
 use percent_encoding::percent_decode_str;
 
+pub(super) use self::words::is_own_condition;
 use self::words::{is_misspelt, normalized};
 use super::{
     param::{Meaning, Param},
@@ -131,7 +133,9 @@ impl Guard {
             let is_update = (is_op && !self.has(Param::Op)) || (word == "by" && self.has(Param::Op));
             is_fence.then_some(Meaning::Fence).or(is_update.then_some(Meaning::Update))
         });
-        match meaning.filter(|_| is_data).and_then(|meaning| self.right_form(meaning)) {
+        // An order to the cluster refuses only our own conditions. Its `?Version=` may be a misspelt detail.
+        let is_refused = is_data || (misspelt.is_none() && is_own_condition(name));
+        match meaning.filter(|_| is_refused).and_then(|meaning| self.right_form(meaning)) {
             None => misspelt.map(|param| format!("write '{}'", param.name())),
             form => form,
         }
@@ -162,12 +166,16 @@ impl Guard {
         let (deletes, is_lock) = (self.operation.verb == Verb::Delete, self.route.about == About::Lock);
         let is_data = self.route.quota == Quota::Data;
         let form = match meaning {
+            Meaning::Condition if self.has(Param::IfMatch) && !is_data => {
+                "a condition is the header If-Match, with the ETag that a GET has returned"
+            }
             Meaning::Condition if self.has(Param::IfMatch) => {
                 "a condition is a header: If-Match: \"VERSION\" or * for a value that exists, or If-None-Match: * \
-                 for one that does not"
+                 for one that does not; a condition on a value or a digest is an item of \"if\" in POST /txn"
             }
-            Meaning::Condition if !is_data || self.route.about == About::Lease => {
-                "this request takes no condition"
+            Meaning::Condition if !is_data => "this request takes no condition",
+            Meaning::Condition if self.route.about == About::Lease => {
+                "this request takes no condition; a write depends on a lease by an item of \"if\" in POST /txn"
             }
             _ if !is_data => return None,
             Meaning::Harmless | Meaning::Detail => return None,
@@ -182,12 +190,19 @@ impl Guard {
                 "this request changes all that its path or its body names, and nothing else; a range is deleted by \
                  DELETE /kv?prefix= or DELETE /data/TABLE?prefix="
             }
+            Meaning::Condition if self.has(Param::Prefix) => {
+                "a range takes 'prefix', 'from' and 'to', and no condition; rows are deleted on a condition by \
+                 if_version or if_digest in POST /batch, or by \"if\" in POST /txn"
+            }
             Meaning::Condition if is_lock => {
                 "a change of a lock takes no condition; DELETE with ?token= frees only that holder's"
             }
             Meaning::Condition => {
-                "a condition is if_version in an operation of POST /batch, an item of \"if\" in POST /txn, or the \
-                 header If-Match on a single cell"
+                "a condition is if_version in an operation of POST /batch (if_digest or if_exists for a whole row), \
+                 an item of \"if\" in POST /txn, or the header If-Match on a single cell"
+            }
+            Meaning::Value => {
+                "a value or an operand is the body; a condition on a value is an item of \"if\" in POST /txn"
             }
             Meaning::Fence => {
                 "a write is fenced by the condition {\"lock\": NAME, \"lease\": ID, \"token\": N} of POST /txn; take \

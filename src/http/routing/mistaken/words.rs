@@ -2,8 +2,13 @@
 
 use crate::http::routing::param::Meaning;
 
-/// The names of etcd, Consul, Redis, memcached, CouchDB, ZooKeeper and S3, and the members of a batch or a
-/// transaction, as [`normalized`].
+/// Our own words for a condition in transactions, in the clients and on the command line, as [`normalized`].
+/// Each may follow `if`. They are long enough for a misspelling to be told from another word.
+const OWN_CONDITIONS: [&str; 8] =
+    ["absent", "condition", "digest", "exists", "mustexist", "nonematch", "precondition", "version"];
+
+/// The names of etcd, Consul, Redis, memcached, CouchDB, ZooKeeper and S3, and the other members of a batch
+/// or a transaction, as [`normalized`].
 #[rustfmt::skip]
 const WORDS: &[(Meaning, &[&str])] = &[
     (Meaning::Bound, &[
@@ -12,20 +17,21 @@ const WORDS: &[(Meaning, &[&str])] = &[
     ]),
     (Meaning::Page, &[
         "before", "begin", "end", "endkey", "except", "exclude", "filter", "first", "glob", "gt", "gte", "keys",
-        "last", "lt", "lte", "marker", "match", "maxkeys", "offset", "olderthan", "pattern", "range", "recurse",
+        "last", "lt", "lte", "marker", "maxkeys", "offset", "olderthan", "pattern", "range", "recurse",
         "recursive", "regex", "separator", "since", "skip", "startafter", "startkey", "stop", "suffix", "till",
         "until", "upto", "where",
     ]),
     (Meaning::Condition, &[
-        "cas", "casunique", "createrevision", "etag", "exists", "expectedversion", "ifabsent", "ifeq", "ifexists",
-        "ifnotexists", "ifpresent", "ifunmodifiedsince", "ifvalue", "ifversion", "modifyindex", "modrevision",
-        "nx", "prevexist", "prevexists", "previndex", "prevrevision", "prevvalue", "prevversion", "rev",
-        "revision", "xx",
+        "cas", "casunique", "createrevision", "etag", "expectedversion", "ifeq", "ifetag", "ifnotexists",
+        "ifpresent", "ifunmodifiedsince", "ifvalue", "match", "modifyindex", "modrevision", "notexists", "nx",
+        "prevexist", "prevexists", "previndex", "prevrevision", "prevvalue", "prevversion", "rev", "revision",
+        "xx",
     ]),
+    (Meaning::Value, &["base64", "value"]),
     (Meaning::Fence, &["acquire", "fence", "fencingtoken", "lock", "locktoken", "release"]),
     (Meaning::Update, &[
         "add", "append", "decr", "decrby", "decrement", "incr", "incrby", "increment", "merge", "operation",
-        "patch", "prepend", "value",
+        "patch", "prepend",
     ]),
     (Meaning::Ttl, &["ex", "exat", "keepttl", "maxage", "px", "pxat", "timetolive"]),
     (Meaning::Lease, &["ephemeral", "ignorelease", "leaseid", "session"]),
@@ -36,11 +42,22 @@ pub(super) fn normalized(name: &str) -> String {
     name.chars().filter(char::is_ascii_alphanumeric).map(|letter| letter.to_ascii_lowercase()).collect()
 }
 
-/// Returns what a name that is none of ours asks for.
+/// Returns whether a name is one of our own words for a condition, or begins with the word `if`.
+pub(in crate::http::routing) fn is_own_condition(name: &str) -> bool {
+    let begins_with_if = match name.as_bytes() {
+        [b'i' | b'I', b'f', next, ..] => !next.is_ascii_lowercase() && !next.is_ascii_digit(),
+        [b'I', b'F', next, ..] => !next.is_ascii_alphanumeric(),
+        name => name.eq_ignore_ascii_case(b"if"),
+    };
+    let word = normalized(name);
+    let bare = word.strip_prefix("if").unwrap_or(&word);
+    begins_with_if || OWN_CONDITIONS.iter().any(|own| is_misspelt(bare, own))
+}
+
+/// Returns what a name asks for that no route takes.
 pub(super) fn meaning(name: &str) -> Option<Meaning> {
     let word = normalized(name);
-    let after_if = name.get(..2).filter(|start| start.eq_ignore_ascii_case("if")).map(|_| &name[2..]);
-    if after_if.is_some_and(|rest| rest.is_empty() || rest.starts_with(['_', '-'])) {
+    if is_own_condition(name) {
         return Some(Meaning::Condition);
     }
     if word.starts_with("ttl") || word.starts_with("expir") {
