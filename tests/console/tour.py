@@ -58,8 +58,9 @@ def odd_names_lead_to_their_own_cells(c):
     c.page.keyboard.press("4")
     c.card("Tables").get_by_text("odd").click()
     for name in [r"\u{202e}ab\u{1}"] + names:
-        for pane in ["Rows", "Columns"]:
-            c.card(pane).get_by_text(name, exact=True).press("Enter")
+        c.card("Rows").get_by_text(name, exact=True).press("Enter")
+        expect(c.card("Row").locator("dt")).to_have_text([name])
+        c.card("Columns").get_by_text(name, exact=True).press("Enter")
         expect(c.value).to_have_text(f"of {name}")
     c.look("data-names")
 
@@ -86,6 +87,32 @@ def rows_come_in_pages_and_by_prefix(c):
     for key in ["Tab", "ArrowDown", "Enter"]:
         c.page.keyboard.press(key)
     expect(c.value).to_have_text("121")
+
+
+@step
+def a_row_shows_its_values_as_text(c):
+    markup = "<img src=x onerror=alert(1)>"
+    texts = {"10": "ten", "9": "nine", "bio": markup, "empty": "", "long": "a" + "é" * 50_000}
+    c.call("PATCH", "/data/people/ann", {**texts, "photo": {"base64": "/9j/" * 100}})
+    c.go("data", table="people")
+    c.card("Rows").get_by_text("ann").click()
+    names, values = c.card("Row").locator("dt"), c.card("Row").locator("dd")
+    expect(names).to_have_text([*texts, "photo"])
+    long, photo = "a" + "é" * 149 + "…97.7 KiB", "ff d8 ff " * 5 + "ff…binary, 300 B"
+    expect(values).to_have_text(["ten", "nine", markup, "empty", long, photo])
+    c.look("data-row")
+    c.call("PUT", "/data/people/ann/10", "changed")
+    expect(values.first).to_have_text("changed")
+    names.get_by_text("bio").click()
+    expect(c.value).to_have_text(markup)
+
+    c.call("PATCH", "/data/people/wide", {f"c{n:02}": str(n) for n in range(60)})
+    c.go("data", table="people", row="wide")
+    expect(values).to_have_text([str(n) for n in range(50)])
+    c.press("Next")
+    expect(values).to_have_text([str(n) for n in range(50, 60)])
+    c.go("data", table="people", row="nobody")
+    expect(c.card("Row")).to_contain_text("This row does not exist.")
 
 
 def put_rows(c, table, names):

@@ -34,15 +34,16 @@ static SCRIPTS: &[(&str, &str)] = embed! {
     "cluster/machines.js" "cluster/nodes.js" "cluster/overview.js" "cluster/plan.js" "cluster/reading.js"
     "cluster/ring.js" "cluster/shards.js" "cluster/sparkline.js" "cluster/tokens.js"
     "data/browser.js" "data/bytes.js" "data/changes.js" "data/consul.js" "data/editor.js" "data/folders.js"
-    "data/leases.js" "data/reads.js" "data/store.js" "data/value.js"
+    "data/leases.js" "data/reads.js" "data/row.js" "data/store.js" "data/value.js"
 };
 
 /// The modules of the client, except those for Node.
 static CLIENT: &[(&str, &str)] = embed_client! {
     "births.js" "cells.js" "checks.js" "client.js" "connection.js" "errors.js" "failures.js" "flights.js" "gate.js"
-    "index.js" "leaders.js" "lease.js" "lists.js" "lock.js" "mirror.js" "nodes.js" "ops.js" "positions.js" "ranges.js"
-    "reads.js" "registration.js" "rivalry.js" "run.js" "slots.js" "source.js" "time.js" "token.js" "transact.js"
-    "transactions.js" "turns.js" "values.js" "view.js" "waiting.js" "watch.js" "writes.js" "xxh3.js"
+    "index.js" "leaders.js" "lease.js" "lists.js" "lock.js" "merge.js" "mirror.js" "nodes.js" "ops.js" "pages.js"
+    "positions.js" "ranges.js" "reads.js" "registration.js" "rivalry.js" "rows.js" "run.js" "slots.js" "source.js"
+    "time.js" "token.js" "transact.js" "transactions.js" "turns.js" "values.js" "view.js" "waiting.js" "watch.js"
+    "writes.js" "xxh3.js"
 };
 
 pub(super) const STYLE_TYPE: &str = "text/css; charset=utf-8";

@@ -1,5 +1,5 @@
-// The data browser: tables, folders and rows, columns and one cell, side by side. Data is read on demand,
-// and again when it changes.
+// The data browser: tables, folders and rows, columns, and one row or cell, side by side. Data is read on
+// demand, and again when it changes.
 
 import { mayRow, mayRows, now } from "../base/api.js";
 import { openDialog } from "../base/dialog.js";
@@ -13,7 +13,8 @@ import { deleteCell, editCell, setLifetime } from "./editor.js";
 import { deleteFolder, describeCount, folderOf, foldersTo } from "./folders.js";
 import { endLease } from "./leases.js";
 import { markStale, reading, reload } from "./reads.js";
-import { DELIMITER, countRows, listColumns, listRows, listTables, readCell } from "./store.js";
+import { rowCard } from "./row.js";
+import { DELIMITER, countRows, listColumns, listRows, listTables, readCell, readRow } from "./store.js";
 import { viewer } from "./value.js";
 
 /** The link of a list that has last had the focus, with its `name` and the `state` of that list. */
@@ -22,7 +23,7 @@ let focused = null;
 function onChange({ row, column }) {
   markStale((read, args) => {
     if (read === readCell) return args[0].row === row && args[0].column === column;
-    return read !== listColumns || args[1] === row;
+    return ![listColumns, readRow].includes(read) || args[1] === row;
   });
 }
 
@@ -143,6 +144,11 @@ function openByName({ table = "kv", row, column = table === "kv" ? "value" : "" 
   openDialog("Open or create a cell", () => ({ body, label: "Open", run }));
 }
 
+function chosenCard({ table, prefix, row, column }) {
+  if (!table || !row) return card("Row", null, empty("Choose a row."));
+  return column ? cellCard({ table, row, column }) : rowCard({ table, prefix, row });
+}
+
 export function dataView({ table, prefix = "", row, column }) {
   const folder = folderOf(prefix);
   const columns = table && row ? reading(listColumns, table, row) : null;
@@ -167,6 +173,6 @@ export function dataView({ table, prefix = "", row, column }) {
       card("Tables", null, list(reading(listTables), table, (table) => ({ params: { table } }))),
       card("Rows", table && search, table && rowList(table, prefix, row)),
       card("Columns", null, columns && list(columns, column, (column) => ({ params: { table, prefix, row, column } }))),
-      columns && column ? cellCard({ table, row, column }) : card("Cell", null, empty("Choose a cell."))),
+      chosenCard({ table, prefix, row, column })),
   ];
 }

@@ -3,13 +3,17 @@
 
 import { Problem, request } from "../base/api.js";
 import { query } from "../base/route.js";
-import { compareNames, fromBase64, fromText } from "./bytes.js";
+import { compareNames, fromBase64, fromText, toHex, toText } from "./bytes.js";
 
 export const DELIMITER = "/";
 
 const PAGE_NAMES = 200;
 /** Locks and leases share a view, so their pages are short. */
 const PAGE_ITEMS = 50;
+/** A row comes with its values, so its pages are short too. A node ends a page of large values earlier. */
+const PAGE_CELLS = 50;
+/** How much of each value a row shows. */
+const [BEGINNING_TEXT_BYTES, BEGINNING_BINARY_BYTES] = [300, 16];
 /** A page of a search may be empty and not the last. The user decides whether to go on after this many. */
 const MAX_EMPTY_PAGES = 20;
 /** Beyond this, a count is only a lower bound, so that a look at a huge table does not read all its names. */
@@ -84,6 +88,36 @@ export function listColumns(table, row, cursor) {
   });
 }
 
+const bytesOf = (cell) => (cell.base64 === undefined ? fromText(cell.value) : fromBase64(cell.base64));
+
+/** Returns the number of a value's `bytes`, and its `beginning` as text or in hex. */
+function abridged(cell) {
+  const [bytes, isText] = [bytesOf(cell), cell.base64 === undefined];
+  let end = isText ? BEGINNING_TEXT_BYTES : BEGINNING_BINARY_BYTES;
+  // The later bytes of a character begin with the bits 10.
+  while (isText && bytes[end] >> 6 === 0b10) end--;
+  const beginning = (isText ? toText : toHex)(bytes.subarray(0, end));
+  return { beginning, isText, isWhole: bytes.length <= end, bytes: bytes.length };
+}
+
+/** Reads a row that no path can name, as the only row of a range. */
+async function readAsRange(table, row) {
+  const [found] = (await request("GET", urlOf([table], { from: row, to: `${row}\0`, order: "name" }))).rows;
+  if (!found?.too_large && Object.keys(found?.columns ?? {}).length <= PAGE_NAMES) return found;
+  throw new Error("A browser cannot show a large row of this name. Open a cell by name.");
+}
+
+/** Returns a page of a row's `cells`, each with its `column` and its abridged value, and `next`. */
+export async function readRow(table, row, cursor) {
+  const read = fitsPath(row)
+    ? request("GET", urlOf([table, row], { cursor, limit: PAGE_CELLS }))
+    : readAsRange(table, row);
+  const page = await read.catch(nullIfMissing);
+  const cells = Object.entries(page?.columns ?? {}).map(([column, cell]) => ({ column, ...abridged(cell) }));
+  // An object puts the names that are numbers first.
+  return { cells: cells.sort((a, b) => compareNames(a.column, b.column)), next: page?.next };
+}
+
 async function listItems(kind, params) {
   const page = await request("GET", `/${kind}?${query({ ...params, limit: PAGE_ITEMS })}`);
   return { items: page[kind], next: page.next };
@@ -104,7 +138,7 @@ async function execute(operation, headers) {
 /** Returns a cell with its `bytes`, or null. Versions are exact as numbers: see version_epoch.rs. */
 export async function readCell(name) {
   const cell = await execute({ op: "get", ...name }).catch(nullIfMissing);
-  return cell && { ...cell, bytes: cell.base64 === undefined ? fromText(cell.value) : fromBase64(cell.base64) };
+  return cell && { ...cell, bytes: bytesOf(cell) };
 }
 
 /** Returns a function that sends a write. The write is applied once, however often that is called. */
