@@ -6,13 +6,19 @@ use std::{
 };
 
 use clap::{Args, ValueEnum};
-use quoring_api::text::printable;
+use quoring_api::{
+    names::{Fold, NameRange},
+    text::printable,
+};
 use quoring_client::{self as client, Client, Entry, ListOptions, ListOrder, Named, Names, Page, StatusCode};
 use serde::Serialize;
 use serde_json::json;
 
-use super::{Connection, block_on, freshness::Freshness};
-use crate::cli::exit::{Failure, print_line};
+use super::{Connection, block_on, freshness::Freshness, slips};
+use crate::{
+    cli::exit::{Failure, print_line},
+    http::names_after,
+};
 
 /// Number of rows or keys that a list requests at a time.
 const PAGE: u32 = 1_000;
@@ -30,7 +36,8 @@ enum Order {
     characters or a leading double quote is printed as a JSON string. In JSON output, a common prefix from \
     --delimiter is {\"prefix\": …}.\n\n\
     Examples:\n  quoring list\n  quoring list --prefix app/ --delimiter /\n  quoring list users | jq .row\n  \
-    quoring list --reverse --limit 10 --values\n  quoring list users --count\n  quoring list --tables\n  \
+    quoring list --reverse --limit 10 --values\n  quoring list users --after alice --limit 20\n  \
+    quoring list users --count\n  quoring list --tables\n  \
     quoring list --json | jq -r ."
 )]
 pub(in crate::cli) struct List {
@@ -38,7 +45,7 @@ pub(in crate::cli) struct List {
     table: Option<String>,
     /// List the tables
     #[arg(long, conflicts_with_all = [
-        "table", "prefix", "limit", "order", "reverse", "delimiter", "count", "values",
+        "table", "prefix", "order", "reverse", "delimiter", "count", "values",
         "stale", "consistency", "max_stale", "session",
     ])]
     tables: bool,
@@ -48,6 +55,10 @@ pub(in crate::cli) struct List {
     /// List only names with this prefix
     #[arg(long)]
     prefix: Option<String>,
+    /// List only the names that follow this one, by name; with --reverse, those below it. An empty NAME
+    /// begins at the first name
+    #[arg(long, value_name = "NAME")]
+    after: Option<String>,
     /// Maximum number of lines [default: all]
     #[arg(long, value_name = "COUNT")]
     limit: Option<u64>,
@@ -80,11 +91,21 @@ impl List {
         let show: ShowName = if self.json { printable::json } else { printable::name };
         if self.tables {
             let tables = block_on(async { Ok(client.tables().await?) })?;
-            return tables.iter().try_for_each(|table| print_line(&show(table)));
+            let wanted = tables.iter().filter(|table| Some(*table) > self.after.as_ref());
+            let limit = self.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
+            return wanted.take(limit).try_for_each(|table| print_line(&show(table)));
         }
-        let (table, names) = (self.table.as_deref(), self.prefix.map_or(Names::all(), Names::prefix));
+        let (table, names) = (self.table.as_deref(), self.names());
+        // With a prefix as well, the argument was meant as a table.
+        let doubted_table = table.filter(|_| self.prefix.is_none());
+        let failure = |error: client::Error| match doubted_table {
+            Some(table) => slips::of_table(error, table),
+            None => error.into(),
+        };
         if self.count {
-            return print_line(&block_on(async { Ok(count(&client, table, &names).await?) })?.to_string());
+            return print_line(
+                &block_on(async { count(&client, table, &names).await.map_err(failure) })?.to_string(),
+            );
         }
         let mut options = ListOptions::new(&names);
         if let Some(delimiter) = self.delimiter {
@@ -94,15 +115,28 @@ impl List {
             options = options.values(true);
         }
         let pages = Pages { options, order, left: self.limit.unwrap_or(u64::MAX) };
-        block_on(print(&client, table, pages, (!self.values).then_some(show)))
+        block_on(print(&client, table, pages, (!self.values).then_some(show), failure))
+    }
+
+    /// Returns the selected names. `--after` becomes a bound, because older nodes ignore that parameter.
+    fn names(&self) -> Names {
+        let names = self.prefix.as_ref().map_or(Names::all(), Names::prefix);
+        let Some(after) = self.after.as_deref().filter(|after| !after.is_empty()) else { return names };
+        let prefix = self.prefix.clone().unwrap_or_default();
+        let fold = self.delimiter.clone().map(|delimiter| Fold { prefix, delimiter });
+        match names_after(after, self.reverse, fold.as_ref()) {
+            None => names.at_least(after).below(after),
+            Some(NameRange { to: Some(to), .. }) => names.below(to),
+            Some(NameRange { from, .. }) => names.at_least(from),
+        }
     }
 
     /// Returns the order; `None` for the one that suits people best.
     fn chosen_order(&self, is_terminal: bool) -> Result<Option<ListOrder>, Failure> {
-        let needs_names = self.reverse || self.delimiter.is_some() || self.count;
+        let needs_names = self.after.is_some() || self.reverse || self.delimiter.is_some() || self.count;
         Ok(match self.order {
             Some(Order::Ring) if needs_names => {
-                let why = "--reverse, --delimiter and --count go by name, and not with --order ring";
+                let why = "--after, --reverse, --delimiter and --count go by name, and not with --order ring";
                 return Err(Failure::Usage(why.to_owned()));
             }
             _ if self.reverse => Some(ListOrder::Reverse),
@@ -145,7 +179,7 @@ impl Pages {
     pub(in crate::cli) async fn next<T>(
         &mut self,
         fetch: impl AsyncFn(&ListOptions) -> Result<Page<T>, client::Error>,
-    ) -> Result<Option<Vec<Entry<T>>>, Failure> {
+    ) -> Result<Option<Vec<Entry<T>>>, client::Error> {
         if self.left == 0 {
             return Ok(None);
         }
@@ -181,13 +215,18 @@ pub(in crate::cli) async fn print(
     table: Option<&str>,
     mut pages: Pages,
     show: Option<ShowName>,
+    failure: impl Fn(client::Error) -> Failure,
 ) -> Result<(), Failure> {
     if let Some(table) = table {
-        while let Some(rows) = pages.next(async |options| client.page_of_rows(table, options).await).await? {
+        while let Some(rows) =
+            pages.next(async |options| client.page_of_rows(table, options).await).await.map_err(&failure)?
+        {
             rows.iter().try_for_each(|row| print_line(&line(row, None)))?;
         }
     } else {
-        while let Some(keys) = pages.next(async |options| client.page_of_keys(options).await).await? {
+        while let Some(keys) =
+            pages.next(async |options| client.page_of_keys(options).await).await.map_err(&failure)?
+        {
             keys.iter().try_for_each(|key| print_line(&line(key, show)))?;
         }
     }
@@ -217,6 +256,7 @@ mod tests {
             ("--order ring", ring, ring),
             ("--order name", name, name),
             ("--delimiter /", name, name),
+            ("--after=", name, name),
             ("--order name --reverse", Some(ListOrder::Reverse), Some(ListOrder::Reverse)),
         ] {
             let cli = Cli::parse_from(["quoring", "list"].into_iter().chain(options.split(' ')));

@@ -6,6 +6,7 @@ mod delete;
 mod freshness;
 pub(super) mod input;
 pub(super) mod list;
+pub(super) mod slips;
 pub(super) mod txn;
 pub(super) mod updates;
 
@@ -73,7 +74,9 @@ impl Get {
     pub(super) fn run(self) -> Result<(), Failure> {
         let key = key(&self.names)?;
         let client = self.freshness.apply(&self.connection.client()?)?;
-        let got = block_on(async { Ok(client.get(key).await?) })?;
+        let got = block_on(async {
+            client.get(key).await.map_err(|error| slips::of_key(error.into(), key, "list"))
+        })?;
         if self.json { print_line(&as_json(got)) } else { write_value(&got.bytes) }
     }
 }

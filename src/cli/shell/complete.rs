@@ -90,8 +90,8 @@ fn wanted(line: &str) -> (Wanted, &str) {
     let wanted = match (command, names) {
         ("GET" | "DELETE" | "ADD", []) => Wanted::KeysAndTables,
         ("PUT", []) => Wanted::Keys,
-        ("LIST" | "COUNT" | "PUTCELL", []) => Wanted::Tables,
-        ("GET" | "DELETE" | "ADD" | "PUTCELL", [table]) => Wanted::Rows(table.clone()),
+        ("LIST" | "COUNT" | "PUTCELL" | "DELETEROW", []) => Wanted::Tables,
+        ("GET" | "DELETE" | "ADD" | "PUTCELL" | "DELETEROW", [table]) => Wanted::Rows(table.clone()),
         ("GET" | "DELETE" | "ADD" | "PUTCELL", [table, row]) => Wanted::Columns(table.clone(), row.clone()),
         ("PUT" | "PUTCELL" | "TXN", _) => Wanted::Value,
         ("LEAVE", []) => Wanted::Workers,

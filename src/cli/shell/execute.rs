@@ -43,10 +43,14 @@ pub(super) async fn execute(client: &Client, command: Command<'_>) -> Result<Nex
             client.delete(data::key(&names)?).await?;
             print_line("OK")?;
         }
+        Command::DeleteRow { table, row } => {
+            client.delete_row(&table, &row).await?;
+            print_line("OK")?;
+        }
         Command::List(table) if io::stdout().is_terminal() => list(client, table.as_deref()).await?,
         Command::List(table) => {
             let pages = Pages::all(Some(ListOrder::Ring));
-            data::list::print(client, table.as_deref(), pages, Some(printable::name)).await?;
+            data::list::print(client, table.as_deref(), pages, Some(printable::name), Failure::from).await?;
         }
         Command::Count(table) => {
             print_line(&data::list::count(client, table.as_deref(), &Names::all()).await?.to_string())?;

@@ -6,6 +6,7 @@ PUT KEY VALUE                          write a value: the rest of the line (SET 
 PUTCELL TABLE ROW COLUMN VALUE         write a value in a table: again the rest of the line
 UPDATE KEY VALUE                       write a value only if it exists; UPDATECELL in a table
 DELETE KEY | DELETE TABLE ROW COLUMN   remove a value
+DELETEROW TABLE ROW                    remove a row with all its columns
 ADD KEY N | ADD TABLE ROW COLUMN N     add to a number, and show the result
 APPEND KEY VALUE                       append to a value; APPENDCELL in a table
 PATCH KEY JSON                         change fields of a JSON value; PATCHCELL in a table

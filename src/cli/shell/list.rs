@@ -6,7 +6,7 @@ use quoring_api::text::printable;
 use quoring_client::{Client, Column, Entry, ListedKey, Named, Row};
 
 use crate::cli::{
-    data::list::Pages,
+    data::{list::Pages, slips},
     exit::{Failure, print_line},
     show::{counted, or_dash},
     table,
@@ -19,7 +19,10 @@ const VALUE_WIDTH: usize = 32;
 pub(super) async fn list(client: &Client, name: Option<&str>) -> Result<(), Failure> {
     let (mut pages, mut count) = (Pages::all(None), 0);
     if let Some(name) = name {
-        while let Some(rows) = pages.next(async |options| client.page_of_rows(name, options).await).await? {
+        let failure = |error| slips::of_table(error, name);
+        while let Some(rows) =
+            pages.next(async |options| client.page_of_rows(name, options).await).await.map_err(failure)?
+        {
             count += print(&["ROW", "COLUMN", "VALUE", "VERSION", "EXPIRES"], &rows, cells)?;
         }
     } else {

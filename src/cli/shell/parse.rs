@@ -29,6 +29,10 @@ pub(super) enum Command<'a> {
     },
     /// One name, or three.
     Delete(Vec<Cow<'a, str>>),
+    DeleteRow {
+        table: Cow<'a, str>,
+        row: Cow<'a, str>,
+    },
     /// Each update has one name or three, and its operand.
     Add(Vec<Cow<'a, str>>, i64),
     Append(Vec<Cow<'a, str>>, Cow<'a, str>),
@@ -199,7 +203,10 @@ fn parse_words<'a>(command: &str, mut rest: &'a str, typed: &str) -> Result<Comm
         ("GET", [_] | [_, _, _]) => Ok(Command::Get(arguments)),
         ("GET", _) => Err("use GET KEY, or GET TABLE ROW COLUMN".to_owned()),
         ("DELETE", [_] | [_, _, _]) => Ok(Command::Delete(arguments)),
+        ("DELETE", [_, _]) => Err("use DELETE TABLE ROW COLUMN, or DELETEROW for a whole row".to_owned()),
         ("DELETE", _) => Err("use DELETE KEY, or DELETE TABLE ROW COLUMN".to_owned()),
+        ("DELETEROW", [table, row]) => Ok(Command::DeleteRow { table: table.clone(), row: row.clone() }),
+        ("DELETEROW", _) => Err("use DELETEROW TABLE ROW".to_owned()),
         ("ADD", [names @ .., by]) if matches!(names.len(), 1 | 3) => {
             Ok(Command::Add(names.to_vec(), integer(by)?))
         }
@@ -273,6 +280,7 @@ mod tests {
             ("get k", Ok(Command::Get(vec!["k".into()]))),
             ("  GET  t r c ", Ok(Command::Get(["t", "r", "c"].map(Cow::from).to_vec()))),
             ("Delete k", Ok(Command::Delete(vec!["k".into()]))),
+            ("deleterow t r", Ok(Command::DeleteRow { table: "t".into(), row: "r".into() })),
             ("PUT k v", put("k", "v", false)),
             ("SET k  a b  c ", put("k", "a b  c ", false)),
             ("PUT k ", put("k", "", false)),

@@ -176,6 +176,85 @@ async fn lists_are_whole() {
 }
 
 #[tokio::test]
+async fn a_list_continues_after_a_name() {
+    let cluster = Cluster::shared().await;
+    let run = async |line: &str| run(cluster, &line.split(' ').collect::<Vec<_>>()).await;
+    let longest = format!("cli-after/{}", "m".repeat(1_014));
+    for key in ["cli-after/a", "cli-after/b/1", "cli-after/b/2", &longest, "cli-after/n"] {
+        cluster.any().put(format!("/kv/{key}"), "x").await.is(200);
+    }
+    for (options, expected) in [
+        ("--after= --limit 2", "cli-after/a cli-after/b/1"),
+        ("--after cli-after/a --limit 2", "cli-after/b/1 cli-after/b/2"),
+        ("--after cli-after/b/2 --reverse", "cli-after/b/1 cli-after/a"),
+        ("--after cli-after/b/ --delimiter / --limit 1", &longest),
+        ("--after cli-after/b/ --delimiter / --reverse", "cli-after/a"),
+        ("--after cli-after/a --count", "4"),
+        (&format!("--after {longest}"), "cli-after/n"),
+    ] {
+        let listed = run(&format!("list --prefix cli-after/ {options}")).await.exits(0).stdout;
+        assert_eq!(listed.lines().collect::<Vec<_>>().join(" "), expected, "{options}");
+    }
+    for table in ["cli-after-1", "cli-after-2"] {
+        cluster.any().put(format!("/data/{table}/r/c"), "x").await.is(200);
+    }
+    assert_eq!(run("list --tables --after cli-after-1 --limit 1").await.exits(0).stdout, "cli-after-2\n");
+    assert_eq!(run("list cli-after-1 --after r").await.exits(0).stdout, "");
+    run("list --after a --order ring").await.fails(2, &["--after"]);
+}
+
+#[tokio::test]
+async fn a_prefix_in_the_place_of_a_name_is_told_its_option() {
+    let cluster = Cluster::shared().await;
+    cluster.any().put("/kv/cli-bank/ann", "x").await.is(200);
+    for (line, command, prefix) in [
+        ("list cli-bank/", "list", "--prefix cli-bank/`"),
+        ("list cli-bank --count", "list", "--prefix cli-bank`"),
+        ("list cli-bank/*", "list", "--prefix cli-bank/`"),
+        ("get cli-bank/", "list", "--prefix cli-bank/`"),
+        ("delete cli-bank/", "delete", "--prefix cli-bank/`"),
+    ] {
+        let output = run(cluster, &line.split(' ').collect::<Vec<_>>()).await;
+        let hint = output.stderr.replace(&format!(" --server http://127.0.0.1:{}", cluster.any().port), "");
+        assert!(hint.contains(&format!("`quoring {command} {prefix}")), "{line}: {hint}");
+        output.fails(4, &["does not exist"]);
+    }
+    cluster.any().get("/kv/cli-bank/ann").await.says("x");
+}
+
+#[tokio::test]
+async fn a_row_is_deleted_only_by_its_option() {
+    let cluster = Cluster::shared().await;
+    let run = async |line: &str| run(cluster, &line.split(' ').collect::<Vec<_>>()).await;
+    for cell in ["ann/name", "ann/mail", "anna/name", "bob/name"] {
+        cluster.any().put(format!("/data/cli-row/{cell}"), "x").await.is(200);
+    }
+    for (line, advice) in [
+        ("delete cli-row ann", "--table cli-row --row ann"),
+        ("delete --table cli-row ann", "--table cli-row --row ann"),
+        ("delete --table cli-row --yes", "--row ROW or --prefix"),
+        ("delete --row ann", "TABLE --row ROW"),
+        ("delete cli-row name --row ann", "TABLE --row ROW"),
+        ("delete cli-row --prefix ann --yes", "--table TABLE"),
+        ("delete cli-row --yes", "--prefix"),
+    ] {
+        run(line).await.fails(2, &["nothing was deleted", advice]);
+    }
+    run("delete cli-row --row=").await.exits(1);
+    assert_eq!(run("list cli-row --count").await.exits(0).stdout, "3\n");
+    for line in ["delete cli-row --row ann", "delete --table cli-row --row bob"] {
+        assert_eq!(run(line).await.exits(0).stdout, "OK\n");
+        run(line).await.fails(4, &["the row does not exist"]);
+    }
+    assert_eq!(run("list cli-row --count").await.exits(0).stdout, "1\n");
+    let port = cluster.any().port.to_string();
+    quoring_with_stdin(cluster.dir.path(), &["shell", "127.0.0.1", &port], b"DELETEROW cli-row anna\n")
+        .await
+        .exits(0);
+    cluster.any().get("/data/cli-row/anna").await.problem(404);
+}
+
+#[tokio::test]
 async fn failures_are_one_line() {
     let cluster = Cluster::shared().await;
     let server = format!("http://127.0.0.1:{}", free_port());
