@@ -66,6 +66,8 @@ const PARSERS: &[Parser] = &[
             r#"{"if":[{"key":"k","value":"v"},{"table":"t","row":"r","column":"c","base64":"/w=="}]}"#,
             r#"{"then":[{"op":"list","prefix":"a/","limit":2},{"op":"put","key":"k","value":"","ttl":"keep"}]}"#,
             r#"{"then":[{"op":"list","table":"t","from":"a","to":"b","reverse":true,"values":false}]}"#,
+            r#"{"if":[{"table":"t","row":"r","exists":true}],"then":[{"op":"list","after":"a","reverse":true}]}"#,
+            r#"{"then":[{"op":"get","table":"t","row":"r","values":false},{"op":"delete","table":"t","row":"r","if_exists":true}]}"#,
             r#"{"if":[{"prefix":"","exists":false},{"table":"t","from":"a\u0000","exists":true}]}"#,
             r#"{"if":[{"prefix":"a","order":"name","digest":"EgAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAQEAAQJhYg"}]}"#,
         ])
@@ -82,7 +84,7 @@ pub(super) fn plain(input: &[u8]) -> Value {
 fn batch(input: &[u8]) -> bool {
     let Ok(ops) = batch_ops::parse(input, MAX_VALUE_BYTES as u64) else { return false };
     if ops.iter().all(has_plain_patch) {
-        pairs(&plain(input), &ops).for_each(|(sent, op)| check_op(sent, op));
+        pairs(&plain(input), &ops).for_each(|(sent, op)| check_any_op(sent, op));
     }
     true
 }
@@ -90,22 +92,22 @@ fn batch(input: &[u8]) -> bool {
 /// No item is dropped, and a condition asks for what was sent.
 fn transaction(input: &[u8]) -> bool {
     let Ok(Txn { checks, then }) = txn_body::parse(input, MAX_VALUE_BYTES as u64) else { return false };
-    if then.iter().any(|op| matches!(op, TxnOp::Cell(op) if !has_plain_patch(op))) {
+    if !then.iter().all(has_plain_patch) {
         return true;
     }
     let sent = plain(input);
     check_members(&sent, &["if", "then"]);
-    for (sent, op) in pairs(&sent["then"], &then) {
-        match op {
-            TxnOp::Cell(op) => check_op(sent, op),
-            TxnOp::List(list) => check_range(sent, list),
-        }
-    }
+    pairs(&sent["then"], &then).for_each(|(sent, op)| check_any_op(sent, op));
     for (sent, test) in pairs(&sent["if"], &checks) {
         let Check { cell, condition, value } = match test {
             Test::Cell(check) => check,
             Test::Range(range) => {
                 check_range(sent, range);
+                continue;
+            }
+            Test::Row(range) => {
+                check_members(sent, &["table", "row", "digest", "exists"]);
+                check_row_conditions(sent, std::slice::from_ref(range), ["digest", "exists"]);
                 continue;
             }
             Test::Lease(lease) => {
@@ -132,8 +134,11 @@ fn transaction(input: &[u8]) -> bool {
 }
 
 /// Returns false for a patch that only the grammar of JSON allows, such as `1e999`: [`plain`] refuses it.
-fn has_plain_patch(op: &Op) -> bool {
-    let OpKind::Update(Operand { change: Change::Merge(patch), .. }) = &op.kind else { return true };
+fn has_plain_patch(op: &TxnOp) -> bool {
+    let TxnOp::Cell(Op { kind: OpKind::Update(Operand { change: Change::Merge(patch), .. }), .. }) = op
+    else {
+        return true;
+    };
     serde_json::from_slice::<Value>(patch).is_ok()
 }
 
@@ -147,11 +152,13 @@ fn pairs<'a, T>(sent: &'a Value, parsed: &'a [T]) -> impl Iterator<Item = (&'a V
 fn check_range(sent: &Value, range: &Range) {
     assert_eq!(sent["table"].as_str().unwrap_or("kv"), range.table);
     assert_eq!(sent["table"].is_null(), range.column.is_some());
-    let [prefix, from, to] = ["prefix", "from", "to"].map(|bound| sent[bound].as_str().unwrap_or_default());
+    let [prefix, from, to, after] =
+        ["prefix", "from", "to", "after"].map(|bound| sent[bound].as_str().unwrap_or_default());
     for name in
-        [prefix, from, to, &range.names.from, "\u{10ffff}"].into_iter().filter(|name| !name.is_empty())
+        [prefix, from, to, after, &range.names.from, "\u{10ffff}"].into_iter().filter(|name| !name.is_empty())
     {
-        let is_within = name.starts_with(prefix) && name >= from && (to.is_empty() || name < to);
+        let is_after = after.is_empty() || if sent["reverse"] == true { name < after } else { name > after };
+        let is_within = is_after && name.starts_with(prefix) && name >= from && (to.is_empty() || name < to);
         assert!(range.names.contains(name) == is_within || (is_within && sent["digest"].is_string()));
     }
     match range.purpose {
@@ -162,6 +169,36 @@ fn check_range(sent: &Value, range: &Range) {
             assert_eq!(sent["values"] == false, purpose == Purpose::Headers);
             assert_eq!(sent["reverse"] == true, range.reverse);
             assert_eq!(sent["limit"].as_f64(), range.limit.map(f64::from));
+        }
+    }
+}
+
+fn check_any_op(sent: &Value, op: &TxnOp) {
+    match op {
+        TxnOp::Cell(op) => check_op(sent, op),
+        TxnOp::List(list) => check_range(sent, list),
+        TxnOp::Row(whole) => {
+            assert!(sent.get("column").is_none() && sent["if_version"].is_null());
+            assert_eq!(sent["op"], if whole.is_delete { "delete" } else { "get" });
+            assert_eq!(
+                (sent["table"].as_str(), sent["row"].as_str()),
+                (Some(&*whole.range.table), whole.range.row())
+            );
+            assert_eq!(sent["values"] == false, whole.range.purpose == Purpose::Headers);
+            check_row_conditions(sent, &whole.conditions, ["if_digest", "if_exists"]);
+        }
+    }
+}
+
+/// No condition on a whole row is dropped, and none reaches beyond the row.
+fn check_row_conditions(sent: &Value, conditions: &[Range], members @ [digest, exists]: [&str; 2]) {
+    assert_eq!(conditions.len(), members.iter().filter(|member| sent.get(member).is_some()).count());
+    for condition in conditions {
+        assert_eq!(sent["table"], condition.table);
+        assert!(condition.row() == sent["row"].as_str() || !condition.names.contains(&condition.names.from));
+        match condition.purpose {
+            Purpose::Exists(is_wanted) => assert_eq!(sent[exists], is_wanted),
+            purpose => assert!(matches!(purpose, Purpose::Digest(_)) && sent[digest].is_string()),
         }
     }
 }

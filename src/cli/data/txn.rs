@@ -20,6 +20,7 @@ use crate::cli::exit::{Failure, print_line};
     {\"op\": \"add\", \"key\": \"bob\", \"by\": 30}]}\n\n\
     {\"op\": \"list\", \"prefix\": \"room/\"} reads a range, and returns a digest. The condition \
     {\"prefix\": \"room/\", \"digest\": \"…\"} holds while that range is unchanged.\n\n\
+    A get, a delete or a condition with a table and a row, but no column, means the whole row.\n\n\
     If a condition does not hold or an update is refused, nothing is changed, and the exit code is 1.\n\n\
     Examples:\n  quoring txn transfer.json\n  quoring txn - --idempotency-key order-17 < transfer.json")]
 pub(in crate::cli) struct Txn {

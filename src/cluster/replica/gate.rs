@@ -5,7 +5,7 @@
 //! the versions of the released commands. A new command names its own ([`quoring_core::additions`]).
 
 use quoring_api::{
-    command::{Action, Condition, Import, MergeStep, Proposal, RowOp},
+    command::{Action, Condition, Import, MergeStep, Proposal, RowOp, Write},
     error::Error,
     format::{ClusterVersion, decode_plain},
     lease::{KEPT_LEASE, LeaseOp, Member},
@@ -39,6 +39,7 @@ pub(super) fn admit_proposal(proposal: &[u8], active: ClusterVersion) -> Result<
     if (birth.is_some() && active < ClusterVersion::BIRTHS)
         || (matches!(proposal, Borrowed::Other(Added(AddedProposal::ReadStep(..))))
             && active < ClusterVersion::JOURNALS)
+        || (active < ClusterVersion::WHOLE_ROWS && drafts_row_deletion(&proposal))
     {
         return Err(Error::Unavailable("the leader has not learnt of the new cluster version yet".into()));
     }
@@ -83,6 +84,24 @@ fn admit(needed: ClusterVersion, active: ClusterVersion) -> Result<(), Error> {
         "this needs cluster version {needed}, and the cluster is at {active}; upgrade every node, then run \
          `quoring version raise` (POST /cluster/version)"
     )))
+}
+
+/// Returns whether a replica would have to draft the deletion of a row. An older one decodes that, but
+/// rejects the write, and would then differ from the others.
+fn drafts_row_deletion(proposal: &Borrowed<'_>) -> bool {
+    let deletes_row =
+        |write: &Write<&str, &[u8]>| write.ops.iter().any(|op| matches!(op.action, Action::DeleteRow));
+    match proposal {
+        Borrowed::ExtendedStep(step, _) | Borrowed::Other(Released(Proposal::Step(step))) => {
+            matches!(step, Step::Prepare { writes, .. } | Step::Commit { writes, .. } if writes.iter().any(deletes_row))
+        }
+        // The operations that need a draft are those that the first version lacks.
+        Borrowed::Other(Released(Proposal::Command(command))) => command
+            .writes
+            .iter()
+            .any(|write| deletes_row(write) && write.ops.iter().any(|op| of_op(op) > ClusterVersion::FIRST)),
+        Borrowed::Other(_) => false,
+    }
 }
 
 fn undecodable(error: impl std::fmt::Display) -> Error {
@@ -218,5 +237,43 @@ fn of_auth(change: &Change) -> ClusterVersion {
         | Change::Rotate { .. }
         | Change::Revoke { .. }
         | Change::SetLimits { .. } => ClusterVersion::FIRST,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quoring_api::{command::Command, format::encode_plain, ids::Position, transaction::TxnId};
+    use quoring_core::{additions::step_proposal, shard::ranges::Extension};
+
+    use super::*;
+
+    #[test]
+    fn no_older_replica_has_to_draft_the_deletion_of_a_row() {
+        let writes = |actions: &[Action]| {
+            let op = |action: &Action| RowOp {
+                table: "t".into(),
+                action: action.clone(),
+                condition: Condition::Always,
+            };
+            vec![Write { row: "r".into(), ops: actions.iter().map(op).collect() }]
+        };
+        let command = |actions: &[Action]| {
+            Released(Proposal::Command(Command { writes: writes(actions), idempotency_key: None }))
+        };
+        let id = TxnId { home: Position(1), stamp: 2, nonce: 3 };
+        let step = Step::Prepare { id, writes: writes(&[Action::DeleteRow]), age_ms: None };
+        let (mut extension, check) =
+            (Extension::default(), Action::Check { column: "c".into(), value: None });
+        extension.is_previewed = true;
+        for (proposal, is_drafted) in [
+            (command(&[Action::DeleteRow]), false),
+            (command(&[check, Action::DeleteRow]), true),
+            (step_proposal(step.clone(), Extension::default()), true),
+            (step_proposal(step, extension), true),
+        ] {
+            let bytes = encode_plain(&proposal, &[]);
+            assert_eq!(admit_proposal(&bytes, ClusterVersion::BIRTHS).is_err(), is_drafted, "{proposal:?}");
+            assert!(admit_proposal(&bytes, ClusterVersion::WHOLE_ROWS).is_ok());
+        }
     }
 }

@@ -1,39 +1,33 @@
 //! `POST /batch`: many operations in one request. Operations on the same row are atomic together; there is
 //! one proposal per shard, and all shards work in parallel. Reads of rows that the batch also changes are
 //! part of the proposal, so that they see the row as it was right before the change. Other reads are queries,
-//! one for each row.
+//! one for each row. An operation on a whole row takes that row [another way](super::batch_rows).
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::atomic::AtomicUsize};
 
-use futures_util::FutureExt as _;
+use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
 use quoring_api::{
     command::{Cell, Command, Condition, IdempotencyKey, Reply, Timestamp, Write, WriteResult},
     error::Error,
     format::ClusterVersion,
 };
-use quoring_core::auth::DataRight;
-use tokio::time::Instant;
 
 use super::{
-    batch_ops::{self, Op, OpKind},
+    batch_ops::{self, Op, OpKind, TxnOp},
+    batch_reply::{ReplyBudget, RowOps, blame, fail, over_reply_limit},
+    batch_rows::{self, Divided},
     cells::{over_quota, too_large},
+    claims::{claim_folder, key_and_claim},
     leased,
     outcome::Outcome,
     results::ResultMemory,
 };
 use crate::{
-    cluster::router::across::{
-        batch::{self, WriteError},
-        txn::KeyClaim,
-    },
+    cluster::router::across::batch::{self, WriteError},
     http::{
         error::{Kind, Problem},
-        input::{
-            idempotency::{Fingerprint, idempotency_key},
-            prefer,
-        },
-        limits::{CLAIM_TIMEOUT_DIVISOR, MAX_BATCH_REPLY_BYTES},
+        limits::MAX_BATCH_REPLY_BYTES,
         routing::{
             explain::{self, Needed},
             request::Call,
@@ -49,140 +43,72 @@ const MAX_EXPLAINED_FAILURES: usize = 8;
 
 /// `POST /batch`.
 pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
-    let ops = batch_ops::parse(&call.body, call.max_value_bytes)?;
-    ops.iter().try_for_each(|op| op.check_rights(&call))?;
-    if ops.iter().any(|op| matches!(op.kind, OpKind::Update(_))) {
+    let all = batch_ops::parse(&call.body, call.max_value_bytes)?;
+    all.iter().try_for_each(|op| op.check_rights(&call))?;
+    if all.iter().any(|op| matches!(op, TxnOp::Row(_))) {
+        call.require_version(ClusterVersion::WHOLE_ROWS)?;
+    } else if all.iter().any(|op| matches!(op, TxnOp::Cell(Op { kind: OpKind::Update(_), .. }))) {
         call.require_version(ClusterVersion::TRANSACTIONS)?;
     }
-    let changes = || (0..ops.len()).filter(|index| ops[*index].kind != OpKind::Get);
-    if changes().next().is_some() {
-        call.audit.set_subjects(changes().map(|index| ops[index].subject()));
+    let changes: Vec<usize> = (0..all.len()).filter(|index| all[*index].is_change()).collect();
+    if !changes.is_empty() {
+        call.audit.set_subjects(all.iter().filter_map(TxnOp::subject));
         call.audit.announce(call.deadline).await?;
     }
-    let mut budget =
-        ReplyBudget { bytes_left: MAX_BATCH_REPLY_BYTES, memory: ResultMemory::new(&call, ops.len())? };
-    let folder = claim_folder(&call, ops.iter().map(|op| &*op.cell.row));
+    let bytes_left = &AtomicUsize::new(MAX_BATCH_REPLY_BYTES);
+    let mut budget = ReplyBudget { bytes_left, memory: ResultMemory::new(&call, all.len())? };
+    let folder = claim_folder(&call, all.iter().map(TxnOp::row));
     let (idempotency_key, claim) = key_and_claim(&mut call, "batch", Some(folder))?;
     if let Some(claim) = claim {
         claim.await?;
     }
 
+    let Divided { ops, places, whole_rows } = batch_rows::divide(all);
     let (logged, reads) = split_by_row(&ops, idempotency_key.is_some());
     budget.expect(&call, &ops, &logged).await?;
-    let (written, read) =
-        tokio::join!(write_rows(&call, &ops, logged, idempotency_key), read(&call, &ops, reads, &mut budget));
-    let written = written.into_iter().map(|(index, outcome)| (index, budget.count(outcome)));
-    // Each operation is either written or read, and so has exactly one outcome.
-    let mut outcomes: Vec<_> = written.chain(read).collect();
+    // Boxed, so that the futures of other batches stay small.
+    let of_rows = (!whole_rows.is_empty())
+        .then(|| Box::pin(batch_rows::run(&call, &whole_rows, idempotency_key.clone(), bytes_left)));
+    let (written, read, of_rows) = tokio::join!(
+        write_rows(&call, &ops, logged, idempotency_key),
+        read(&call, &ops, reads, &mut budget),
+        OptionFuture::from(of_rows),
+    );
+    let (of_rows, memory_of_rows) = of_rows.unwrap_or_default();
+    let written = written.into_iter().map(|(at, outcome)| (at, budget.count(outcome)));
+    // Each operation goes one of the three ways, and so has exactly one outcome.
+    let mut outcomes: Vec<_> =
+        written.chain(read).map(|(at, outcome)| (places[at], outcome)).chain(of_rows).collect();
     outcomes.sort_by_cached_key(|(index, _)| *index);
     let mut outcomes: Vec<_> = outcomes.into_iter().map(|(_, outcome)| outcome).collect();
-    let cells = outcomes.iter_mut().filter_map(Outcome::cell).collect();
+    let cells = outcomes.iter_mut().flat_map(Outcome::cells).collect();
     leased::reveal(call.backend(), &call.caller, cells, leased::consistency_for_results(&call)).await;
     if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Failed(it) if explain::has_cause(it))) {
-        Box::pin(explain_failures(&call, &ops, &mut outcomes)).await;
+        let mut rows: BTreeMap<_, _> =
+            places.iter().zip(&ops).map(|(index, op)| (*index, &*op.cell.row)).collect();
+        rows.extend(whole_rows.iter().flat_map(|row| row.places.iter().map(|index| (*index, row.name()))));
+        Box::pin(explain_failures(&call, rows.into_values().collect(), &mut outcomes)).await;
     }
-    call.audit.set_statuses(changes().map(|index| outcomes[index].status()));
-    budget.memory.respond(changes().next().is_none(), &outcomes)
+    call.audit.set_statuses(changes.iter().map(|index| outcomes[*index].status()));
+    // The text of the response takes that memory over.
+    drop(memory_of_rows);
+    budget.memory.respond(changes.is_empty(), &outcomes)
 }
 
-/// Adds the cause of an outage to the first operations that it has failed.
-async fn explain_failures(call: &Call, ops: &[Op], outcomes: &mut [Outcome]) {
+/// Adds the cause of an outage to the first operations that it has failed. `rows` has the row of each.
+async fn explain_failures(call: &Call, rows: Vec<&str>, outcomes: &mut [Outcome]) {
     let mut failures = Vec::new();
-    for (op, outcome) in ops.iter().zip(outcomes) {
+    for (row, outcome) in rows.into_iter().zip(outcomes) {
         if let Outcome::Failed(problem) = outcome
             && explain::has_cause(problem)
             && failures.len() < MAX_EXPLAINED_FAILURES
         {
-            let shard = call.backend().locate(&op.cell.row).ok().map(|location| location.group);
+            let shard = call.backend().locate(row).ok().map(|location| location.group);
             failures.push((Needed::Shard(shard), problem));
         }
     }
     explain::explain(&call.gateway, call.deadline - call.timeout, failures).await;
 }
-
-/// Returns the folder in which a request for these rows claims its key.
-pub(super) fn claim_folder<'r>(call: &Call, rows: impl Iterator<Item = &'r str> + Clone) -> &'r str {
-    call.backend().map().map_or("", |map| batch::common_folder(&map, rows))
-}
-
-/// Returns the key for the rows of a request to this route, and the claim of its `Idempotency-Key` for its
-/// body, which is dropped. The claim only detects that another request has had the key. A key that the client
-/// has drawn at random therefore needs no claim, and neither does a request without a folder.
-pub(super) fn key_and_claim(
-    call: &mut Call,
-    route: &str,
-    folder: Option<&str>,
-) -> Result<(Option<IdempotencyKey>, Option<KeyClaim>), Problem> {
-    let body = std::mem::take(&mut call.body);
-    let token = |purpose: &str| {
-        idempotency_key(
-            call.caller.key_owner(),
-            &call.parts.headers,
-            &call.parts.method,
-            &[route, purpose],
-            |fingerprint: Fingerprint| fingerprint.part(&body),
-        )
-    };
-    // The record of a key is a write, and may push out those of other callers.
-    let may_write = call.caller.may(|rights| rights.allows(DataRight::Write, None, None));
-    let idempotency_key = token("rows")?.filter(|_| may_write);
-    let is_random = prefer::has(&call.parts.headers, "random-key", "");
-    let Some(folder) = folder.filter(|_| may_write && !is_random) else { return Ok((idempotency_key, None)) };
-    let claim = token("anchor")?.map(|anchor| {
-        // The session has no interest in the row of the claim.
-        let (backend, folder) = (call.gateway.backend.clone(), folder.to_owned());
-        let (deadline, patience) = (call.deadline, call.timeout / CLAIM_TIMEOUT_DIVISOR);
-        let claim = async move {
-            batch::claim_key_in(&backend, &folder, anchor, deadline.min(Instant::now() + patience)).await
-        };
-        claim.boxed().shared()
-    });
-    Ok((idempotency_key, claim))
-}
-
-/// The limit on the values in the reply.
-struct ReplyBudget {
-    bytes_left: usize,
-    memory: ResultMemory,
-}
-
-impl ReplyBudget {
-    /// Reserves memory for the values of rows that are about to go through a log. Returns the number of the
-    /// first `get`s that are within the limit.
-    async fn expect(&mut self, call: &Call, ops: &[Op], rows: &[RowOps]) -> Result<usize, Error> {
-        let ops = rows.iter().flat_map(|(_, indexes)| indexes).map(|index| &ops[*index]).collect();
-        self.memory.add_stored(call, ops, self.bytes_left).await
-    }
-
-    /// Counts the value of an outcome, whose memory is reserved; beyond the limit, the operation fails.
-    fn count(&mut self, outcome: Outcome) -> Outcome {
-        let Outcome::Got(ReadCell { cell, .. }) = &outcome else { return outcome };
-        let Some(left) = self.bytes_left.checked_sub(cell.bytes.len()) else {
-            return Outcome::Failed(over_reply_limit());
-        };
-        self.bytes_left = left;
-        outcome
-    }
-
-    /// Counts the value of an outcome and reserves its memory. Without room, the operation fails.
-    fn charge(&mut self, outcome: Outcome) -> Outcome {
-        let outcome = self.count(outcome);
-        let Outcome::Got(cell) = &outcome else { return outcome };
-        self.memory.add_cell(cell).map_or_else(|full| Outcome::Failed(full.into()), |()| outcome)
-    }
-}
-
-fn over_reply_limit() -> Problem {
-    Problem::new(
-        Kind::TooLarge,
-        format!(
-            "the values read by one batch exceed {MAX_BATCH_REPLY_BYTES} bytes; read the rest separately"
-        ),
-    )
-}
-
-/// A row, and the indexes of its operations.
-type RowOps = (String, Vec<usize>);
 
 /// Separates rows that go through a log from rows that a query reads. With an `Idempotency-Key`, all
 /// rows go through the log: the values read are part of the first response too.
@@ -243,10 +169,6 @@ fn write_of(call: &Call, ops: &[Op], (row, indexes): &RowOps, now: Timestamp) ->
     Write { row: row.clone(), ops }
 }
 
-fn fail(outcomes: &mut Vec<(usize, Outcome)>, indexes: Vec<usize>, problem: &Problem) {
-    outcomes.extend(indexes.into_iter().map(|index| (index, Outcome::Failed(problem.clone()))));
-}
-
 /// Adds the outcomes of the operations on one row.
 fn row_outcomes(outcomes: &mut Vec<(usize, Outcome)>, ops: &[Op], indexes: Vec<usize>, written: WriteResult) {
     match written {
@@ -262,27 +184,9 @@ fn row_outcomes(outcomes: &mut Vec<(usize, Outcome)>, ops: &[Op], indexes: Vec<u
         WriteResult::TooLarge => fail(outcomes, indexes, &too_large()),
         WriteResult::OverQuota => fail(outcomes, indexes, &over_quota()),
         WriteResult::Failed { op, current } => {
-            let others = "another operation on this row failed its condition";
-            blame(outcomes, indexes, op, &Problem::precondition_failed(current), others);
+            blame(outcomes, indexes, op as usize, &Problem::precondition_failed(current));
         }
-        WriteResult::Refused { op, why } => {
-            blame(outcomes, indexes, op, &why.into(), "an update of this row was refused");
-        }
-    }
-}
-
-/// Fails the operations on a row because of one of them, `op`, which has this problem.
-fn blame(
-    outcomes: &mut Vec<(usize, Outcome)>,
-    indexes: Vec<usize>,
-    op: u32,
-    problem: &Problem,
-    others: &'static str,
-) {
-    for (at, index) in indexes.into_iter().enumerate() {
-        let problem =
-            if at == op as usize { problem.clone() } else { Problem::new(Kind::FailedDependency, others) };
-        outcomes.push((index, Outcome::Failed(problem)));
+        WriteResult::Refused { op, why } => blame(outcomes, indexes, op as usize, &why.into()),
     }
 }
 
@@ -291,7 +195,7 @@ async fn read(
     call: &Call,
     ops: &[Op],
     mut rows: Vec<RowOps>,
-    budget: &mut ReplyBudget,
+    budget: &mut ReplyBudget<'_>,
 ) -> Vec<(usize, Outcome)> {
     let mut repeats = Vec::new();
     for (_, indexes) in rows.iter_mut().filter(|(_, indexes)| indexes.len() > 1) {
@@ -313,7 +217,7 @@ async fn read_distinct(
     call: &Call,
     ops: &[Op],
     rows: Vec<RowOps>,
-    budget: &mut ReplyBudget,
+    budget: &mut ReplyBudget<'_>,
 ) -> Vec<(usize, Outcome)> {
     let (single, mut several): (Vec<_>, Vec<_>) =
         rows.into_iter().partition(|(_, indexes)| indexes.len() == 1);
@@ -364,7 +268,7 @@ async fn read_through_log(
     call: &Call,
     ops: &[Op],
     mut rows: Vec<RowOps>,
-    budget: &mut ReplyBudget,
+    budget: &mut ReplyBudget<'_>,
 ) -> Vec<(usize, Outcome)> {
     let (mut fitting, problem) = match budget.expect(call, ops, &rows).await {
         Ok(fitting) => (fitting, over_reply_limit()),

@@ -6,11 +6,18 @@ use quoring_api::{
     command::{Action, Condition, MAX_BATCH_OPS, RowOp, Timestamp, Value, Version},
     update::Change,
 };
-use quoring_core::{auth::DataRight, shard::ranges::Range};
+use quoring_core::{
+    auth::DataRight,
+    shard::ranges::{Purpose, Range},
+};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use super::{cell_json, txn_ranges::RangeJson};
+use super::{
+    cell_json,
+    txn_ranges::{self, RangeJson},
+    whole_row::{self, WholeRow},
+};
 use crate::http::{
     audit::record::Subject,
     error::{Kind, Problem},
@@ -30,7 +37,7 @@ use crate::http::{
 /// In the place of a lease's id or of a TTL, this stands for the one that a cell has.
 pub(super) const KEEP: &str = "keep";
 
-/// An operation of a batch or a transaction.
+/// An operation on a cell.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Op {
     pub(crate) cell: CellName,
@@ -44,11 +51,66 @@ pub(crate) struct Op {
     pub(crate) keeps_ttl: bool,
 }
 
-/// An operation of a transaction.
+/// An operation of a transaction, or of a batch unless it is a list.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum TxnOp {
     Cell(Op),
+    Row(Box<WholeRow>),
     List(Range),
+}
+
+impl TxnOp {
+    /// Returns its row, or the first name of a list.
+    pub(super) fn row(&self) -> &str {
+        match self {
+            Self::Cell(op) => &op.cell.row,
+            Self::Row(whole) => whole.row(),
+            Self::List(list) => &list.names.from,
+        }
+    }
+
+    /// Returns what the audit log says about an operation that may change data.
+    pub(super) fn subject(&self) -> Option<Subject> {
+        match self {
+            Self::Cell(op) if self.is_change() => Some(op.subject()),
+            Self::Row(whole) if self.is_change() => Some(whole.subject()),
+            _ => None,
+        }
+    }
+
+    pub(super) fn is_change(&self) -> bool {
+        match self {
+            Self::Cell(op) => op.kind != OpKind::Get,
+            Self::Row(whole) => whole.is_delete,
+            Self::List(_) => false,
+        }
+    }
+
+    /// Returns whether it deletes a cell, by its name or with its row.
+    pub(super) fn deletes(&self, cell: &CellName) -> bool {
+        match self {
+            Self::Cell(op) => op.kind == OpKind::Delete && op.cell == *cell,
+            Self::Row(whole) => whole.is_delete && whole.range.table == cell.table && whole.row() == cell.row,
+            Self::List(_) => false,
+        }
+    }
+
+    /// Returns the range whose cells it returns.
+    pub(super) fn list(&self) -> Option<&Range> {
+        match self {
+            Self::Row(whole) if !whole.is_delete => Some(&whole.range),
+            Self::List(list) => Some(list),
+            Self::Cell(_) | Self::Row(_) => None,
+        }
+    }
+
+    pub(super) fn check_rights(&self, call: &Call) -> Result<(), Problem> {
+        match self {
+            Self::Cell(op) => op.check_rights(call),
+            Self::Row(whole) => whole.check_rights(call),
+            Self::List(list) => txn_ranges::check_rights(call, list),
+        }
+    }
 }
 
 /// The kind of an operation.
@@ -147,9 +209,14 @@ pub(super) fn subject(op: &'static str, cell: &CellName) -> Subject {
 }
 
 /// Parses the body of a batch.
-pub(crate) fn parse(text: &[u8], max_value_bytes: u64) -> Result<Vec<Op>, Problem> {
+pub(crate) fn parse(text: &[u8], max_value_bytes: u64) -> Result<Vec<TxnOp>, Problem> {
     let Operations(ops) = json::parse(text, "a JSON array of operations")?;
     for (index, op) in ops.iter().enumerate() {
+        let op = match op {
+            TxnOp::Cell(op) => op,
+            TxnOp::Row(_) => continue,
+            TxnOp::List(_) => return Err(Problem::invalid("a list needs POST /txn").about(name(index))),
+        };
         op.check(max_value_bytes).map_err(|problem| problem.about(name(index)))?;
         if op.lease.is_some() {
             return Err(Problem::invalid("a write with a 'lease' needs POST /txn").about(name(index)));
@@ -165,11 +232,11 @@ fn name(index: usize) -> String {
     format!("operation {index}")
 }
 
-struct Operations(Vec<Op>);
+struct Operations(Vec<TxnOp>);
 
 impl<'de> Deserialize<'de> for Operations {
     fn deserialize<D: Deserializer<'de>>(array: D) -> Result<Self, D::Error> {
-        json::list::<D, OpJson, Op>(array, "operations", MAX_BATCH_OPS, name).map(Operations)
+        json::list::<D, OpJson, TxnOp>(array, "operations", MAX_BATCH_OPS, name).map(Operations)
     }
 }
 
@@ -193,7 +260,13 @@ pub(super) struct OpJson {
     content_type: Option<String>,
     #[serde(default, deserialize_with = "json::integer")]
     if_version: Option<Version>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    if_digest: Option<String>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    if_exists: Option<bool>,
+    #[serde(default, deserialize_with = "ttl")]
     ttl: Option<String>,
+    #[serde(default, deserialize_with = "expires_at")]
     expires_at: Option<String>,
     #[serde(default, deserialize_with = "json::non_null")]
     lease: Option<String>,
@@ -213,6 +286,8 @@ pub(super) struct OpJson {
     #[serde(default, deserialize_with = "json::non_null")]
     to: Option<String>,
     #[serde(default, deserialize_with = "json::non_null")]
+    after: Option<String>,
+    #[serde(default, deserialize_with = "json::non_null")]
     order: Option<String>,
     #[serde(default, deserialize_with = "json::non_null")]
     reverse: Option<bool>,
@@ -220,6 +295,14 @@ pub(super) struct OpJson {
     values: Option<bool>,
     #[serde(default, deserialize_with = "json::integer")]
     limit: Option<u64>,
+}
+
+fn ttl<'de, D: Deserializer<'de>>(member: D) -> Result<Option<String>, D::Error> {
+    json::text(member, "a duration with its unit as a string, such as \"60s\"")
+}
+
+fn expires_at<'de, D: Deserializer<'de>>(member: D) -> Result<Option<String>, D::Error> {
+    json::text(member, "a time as a string, such as \"2030-01-31T12:00:00Z\"")
 }
 
 #[derive(Deserialize, PartialEq)]
@@ -235,39 +318,71 @@ enum Verb {
     List,
 }
 
-impl TryFrom<OpJson> for Op {
-    type Error = String;
+impl OpJson {
+    /// Returns whether it has a member that only an operation on a cell can have.
+    fn has_members_of_cell(&self) -> bool {
+        let Self { key, column, value, base64, content_type, ttl, expires_at, lease, .. } = self;
+        [key, column, value, base64, content_type, ttl, expires_at, lease]
+            .iter()
+            .any(|member| member.is_some())
+            || self.by.or(self.min).or(self.max).is_some()
+            || self.if_version.is_some()
+            || self.patch.is_some()
+    }
 
-    fn try_from(parsed: OpJson) -> Result<Self, String> {
-        match parsed.try_into()? {
-            TxnOp::Cell(op) => Ok(op),
-            TxnOp::List(_) => Err("a list needs POST /txn".into()),
+    fn take_range(&mut self) -> RangeJson {
+        let [prefix, from, to, after, order] =
+            [&mut self.prefix, &mut self.from, &mut self.to, &mut self.after, &mut self.order]
+                .map(Option::take);
+        RangeJson {
+            prefix,
+            from,
+            to,
+            after,
+            order,
+            reverse: self.reverse,
+            values: self.values,
+            limit: self.limit,
         }
+    }
+
+    fn into_whole_row(self, range: &RangeJson) -> Result<WholeRow, String> {
+        let is_delete = self.op.0 == Verb::Delete;
+        let allowed = RangeJson { values: range.values.filter(|_| !is_delete), ..RangeJson::default() };
+        let is_plain = !self.has_members_of_cell() && *range == allowed;
+        let (Some(table), Some(row), true) = (self.table, self.row, is_plain) else {
+            return Err("without a 'column' it means the whole row, and takes only 'if_digest', 'if_exists' and, in a get, 'values'".into());
+        };
+        let purpose = if range.values == Some(false) { Purpose::Headers } else { Purpose::Values };
+        let range = whole_row::range(table, &row, purpose)?;
+        let conditions = whole_row::conditions(&range, self.if_digest, self.if_exists)?;
+        Ok(WholeRow { range, is_delete, conditions })
     }
 }
 
 impl TryFrom<OpJson> for TxnOp {
     type Error = String;
 
-    fn try_from(parsed: OpJson) -> Result<Self, String> {
-        let OpJson { prefix, from, to, order, reverse, values, limit, .. } = parsed;
-        let range = RangeJson { prefix, from, to, order, reverse, values, limit };
+    fn try_from(mut parsed: OpJson) -> Result<Self, String> {
+        let range = parsed.take_range();
+        let names_row = parsed.table.is_some() && parsed.row.is_some() && parsed.column.is_none();
+        if names_row && parsed.key.is_none() && matches!(parsed.op.0, Verb::Get | Verb::Delete) {
+            return parsed.into_whole_row(&range).map(|whole| TxnOp::Row(whole.into()));
+        }
+        if parsed.if_digest.is_some() || parsed.if_exists.is_some() {
+            return Err(
+                "only the get or the delete of a whole row can have 'if_digest' or 'if_exists'".into()
+            );
+        }
         if parsed.op.0 == Verb::List {
-            let OpJson { key, row, column, value, base64, content_type, ttl, expires_at, lease, .. } = parsed;
-            if [key, row, column, value, base64, content_type, ttl, expires_at, lease]
-                .iter()
-                .any(Option::is_some)
-                || parsed.by.or(parsed.min).or(parsed.max).is_some()
-                || parsed.if_version.is_some()
-                || parsed.patch.is_some()
-            {
-                return Err("a list takes only 'table', 'prefix', 'from', 'to', 'order', 'reverse', 'limit' and 'values'".into());
+            if parsed.row.is_some() || parsed.has_members_of_cell() {
+                return Err("a list takes only 'table', 'prefix', 'from', 'to', 'after', 'order', 'reverse', 'limit' and 'values'".into());
             }
             return range.into_list(parsed.table).map(TxnOp::List);
         }
         if range != RangeJson::default() {
             return Err(
-                "only a list can have 'prefix', 'from', 'to', 'order', 'reverse', 'limit' or 'values'".into(),
+                "only a list can have 'prefix', 'from', 'to', 'after', 'order', 'reverse', 'limit' or 'values'".into(),
             );
         }
         let cell = cell_name(parsed.key, [parsed.table, parsed.row, parsed.column])?;
@@ -409,6 +524,7 @@ mod tests {
                 touch(Some(300_000)),
                 touch(None),
             ]
+            .map(TxnOp::Cell)
         );
         assert!(parse(b"[]", 10).unwrap().is_empty());
     }
@@ -417,7 +533,9 @@ mod tests {
     fn a_version_is_a_whole_number_however_it_is_written() {
         let parse = |version: &str| {
             let ops = parse(format!(r#"[{{"op":"get","key":"k","if_version":{version}}}]"#).as_bytes(), 10);
-            ops.map(|ops| ops[0].condition.clone())
+            ops.map(
+                |ops| if let TxnOp::Cell(op) = &ops[0] { op.condition.clone() } else { panic!("{ops:?}") },
+            )
         };
         for (parsed, condition) in [
             ("null", Condition::Always),

@@ -55,6 +55,15 @@ impl Serialize for CellJson<'_> {
     }
 }
 
+/// The columns of a row in JSON, with or without their values.
+pub(super) struct ColumnsJson<'a>(pub(super) &'a [(String, ReadCell)], pub(super) bool);
+
+impl Serialize for ColumnsJson<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.0.iter().map(|(name, cell)| (name, CellJson::of(cell, self.1))))
+    }
+}
+
 /// A row in JSON, or a page of one.
 pub(crate) struct RowJson<'a> {
     pub(crate) row: &'a str,
@@ -67,15 +76,9 @@ pub(crate) struct RowJson<'a> {
 
 impl Serialize for RowJson<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        struct Columns<'a>(&'a [(String, ReadCell)], bool);
-        impl Serialize for Columns<'_> {
-            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-                serializer.collect_map(self.0.iter().map(|(name, cell)| (name, CellJson::of(cell, self.1))))
-            }
-        }
         let mut members = serializer.serialize_map(None)?;
         members.serialize_entry("row", self.row)?;
-        members.serialize_entry("columns", &Columns(self.columns, self.values))?;
+        members.serialize_entry("columns", &ColumnsJson(self.columns, self.values))?;
         if let Some(next) = &self.next {
             members.serialize_entry("next", next)?;
         }

@@ -2,8 +2,11 @@
 
 pub(super) mod batch;
 pub(super) mod batch_ops;
+mod batch_reply;
+mod batch_rows;
 pub(super) mod cell_json;
 pub(super) mod cells;
+mod claims;
 mod leased;
 pub(super) mod leases;
 pub(super) mod lists;
@@ -22,3 +25,4 @@ pub(super) mod txn_body;
 mod txn_ranges;
 pub(super) mod updates;
 pub(super) mod watch;
+pub(super) mod whole_row;

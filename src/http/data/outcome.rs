@@ -1,10 +1,13 @@
 //! The outcome of one operation of a batch or a transaction, and its form in JSON.
 
 use hyper::StatusCode;
-use quoring_api::command::{OpResult, Version};
+use quoring_api::{
+    command::{Missing, OpResult, Version},
+    names::CELL_OVERHEAD_BYTES,
+};
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 
-use super::{batch_ops::OpKind, cell_json::CellJson};
+use super::{batch_ops::OpKind, cell_json::CellJson, whole_row::ReadRow};
 use crate::{
     cluster::router::across::batch::WriteError,
     http::{
@@ -22,6 +25,8 @@ pub(super) enum Outcome {
     Added(Version, i64),
     Got(ReadCell),
     NotThere,
+    GotRow(ReadRow),
+    NoRow,
     Failed(Problem),
 }
 
@@ -47,15 +52,40 @@ impl Outcome {
         })
     }
 
-    /// Returns the cell that was read.
-    pub(super) fn cell(&mut self) -> Option<&mut ReadCell> {
-        if let Outcome::Got(cell) = self { Some(cell) } else { None }
+    /// Returns the outcome of the deletion of a whole row, whose write was applied at `version`.
+    pub(super) fn of_deletion(version: Version, result: &OpResult) -> Result<Self, WriteError> {
+        match result {
+            OpResult::Deleted(0) => Ok(Outcome::NoRow),
+            OpResult::Deleted(_) => Ok(Outcome::Changed(version)),
+            _ => Err(WriteError::UnexpectedReply),
+        }
+    }
+
+    /// Returns the cells that were read.
+    pub(super) fn cells(&mut self) -> impl Iterator<Item = &mut ReadCell> {
+        let (cell, columns) = match self {
+            Outcome::Got(cell) => (Some(cell), &mut [][..]),
+            Outcome::GotRow(row) => (None, &mut row.columns[..]),
+            _ => (None, &mut [][..]),
+        };
+        cell.into_iter().chain(columns.iter_mut().map(|(_, cell)| cell))
+    }
+
+    /// Adds up a size of the cells that were read, and the names of a row's columns; `None` if nothing was.
+    pub(super) fn read_bytes(&self, size: impl Fn(&ReadCell) -> usize) -> Option<usize> {
+        match self {
+            Outcome::Got(cell) => Some(size(cell)),
+            Outcome::GotRow(row) => Some(
+                row.columns.iter().map(|(name, cell)| CELL_OVERHEAD_BYTES + name.len() + size(cell)).sum(),
+            ),
+            _ => None,
+        }
     }
 
     pub(super) fn status(&self) -> StatusCode {
         match self {
-            Outcome::Changed(_) | Outcome::Added(..) | Outcome::Got(_) => StatusCode::OK,
-            Outcome::NotThere => StatusCode::NOT_FOUND,
+            Outcome::Changed(_) | Outcome::Added(..) | Outcome::Got(_) | Outcome::GotRow(_) => StatusCode::OK,
+            Outcome::NotThere | Outcome::NoRow => StatusCode::NOT_FOUND,
             Outcome::Failed(problem) => problem.kind.problem_type().status,
         }
     }
@@ -93,6 +123,8 @@ impl Serialize for Outcome {
             Outcome::NotThere => {
                 Problem::new(Kind::NotFound, "the cell does not exist").to_json(None).serialize(serializer)
             }
+            Outcome::GotRow(row) => row.serialize(serializer),
+            Outcome::NoRow => Problem::missing(Missing::Row).to_json(None).serialize(serializer),
             Outcome::Failed(problem) => match problem.current {
                 Some(version) => Conflict { problem: problem.to_json(None), version }.serialize(serializer),
                 None => problem.to_json(None).serialize(serializer),

@@ -50,15 +50,14 @@ pub(super) struct ResultMemory {
 }
 
 impl ResultMemory {
-    /// Reserves memory for this many results without values.
-    pub(super) fn new(call: &Call, results: usize) -> Result<Self, Error> {
-        let mut this = Self { memory: call.gateway.response_memory.nothing(), bytes: 0 };
-        this.add(results * RESULT_BYTES).map(|()| this)
+    pub(super) fn empty(call: &Call) -> Self {
+        Self { memory: call.gateway.response_memory.nothing(), bytes: 0 }
     }
 
-    /// Reserves memory for a value that was read.
-    pub(super) fn add_cell(&mut self, cell: &ReadCell) -> Result<(), Error> {
-        self.add(cell.json_bytes())
+    /// Reserves memory for this many results without values.
+    pub(super) fn new(call: &Call, results: usize) -> Result<Self, Error> {
+        let mut this = Self::empty(call);
+        this.add(results * RESULT_BYTES).map(|()| this)
     }
 
     /// Reserves memory for the values that these operations will read, as far as they fit into `most_bytes`.

@@ -5,7 +5,10 @@
 use std::sync::Arc;
 
 use quoring_api::{
-    command::Timestamp, format::ClusterVersion, lease::LOCKS_TABLE, transaction::MAX_TXN_BYTES,
+    command::{IdempotencyKey, Timestamp},
+    format::ClusterVersion,
+    lease::LOCKS_TABLE,
+    transaction::MAX_TXN_BYTES,
 };
 use quoring_core::{
     auth::DataRight,
@@ -15,21 +18,22 @@ use quoring_core::{
 use serde::Serialize;
 
 use super::{
-    batch::{claim_folder, key_and_claim},
     batch_ops::{Op, OpKind, TxnOp, subject},
     cells::over_quota,
+    claims::{claim_folder, key_and_claim},
     leased, leases,
     outcome::Outcome,
     plan::{Plan, Rejection, Role},
     results::ResultMemory,
     txn_body::{self, Test, Txn},
     txn_ranges::{self, Listed},
+    whole_row::ReadRow,
 };
 use crate::{
     cluster::router::{
         across::{
             batch::WriteError,
-            txn::{ExtendedDecision, ExtendedTransaction, Transaction},
+            txn::{ExtendedDecision, ExtendedTransaction, KeyClaim, Transaction},
         },
         leases::{fence, is_alive, keep},
     },
@@ -42,6 +46,7 @@ use crate::{
             response::Response,
         },
     },
+    runtime::memory::Reservation,
 };
 
 #[derive(Serialize)]
@@ -52,9 +57,17 @@ struct Applied {
 /// The result of one operation.
 #[derive(Serialize)]
 #[serde(untagged)]
-enum Done {
-    Cell(Outcome),
+pub(super) enum Done {
+    Op(Outcome),
     List(Listed),
+}
+
+/// A transaction that was applied.
+pub(super) struct Ran {
+    pub(super) results: Vec<Done>,
+    /// Whether its response may still be refused for lack of memory.
+    may_refuse: bool,
+    memory_of_lists: Option<Reservation>,
 }
 
 /// `POST /txn`.
@@ -62,66 +75,36 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let txn = txn_body::parse(&call.body, call.max_value_bytes)?;
     check_kept_leases(&txn)?;
     check_rights(&call, &txn)?;
-    let ops: Vec<&Op> = txn.ops().map(|(_, op)| op).collect();
-    call.require_version(if txn.ranges().next().is_some() || ops.iter().any(|op| op.keeps_ttl) {
+    call.require_version(if txn.has_whole_rows() {
+        ClusterVersion::WHOLE_ROWS
+    } else if txn.ranges().next().is_some() || txn.ops().any(|(_, op)| op.keeps_ttl) {
         ClusterVersion::RANGES
-    } else if ops.iter().any(|op| op.keeps_lease()) {
+    } else if txn.ops().any(|(_, op)| op.keeps_lease()) {
         ClusterVersion::REVISED_RULES
     } else if txn.has_leases() {
         ClusterVersion::WATCHES
     } else {
         ClusterVersion::TRANSACTIONS
     })?;
-    let changes = || ops.iter().copied().filter(|op| op.kind != OpKind::Get);
-    if changes().next().is_some() {
-        call.audit.set_subjects(changes().map(Op::subject));
+    if txn.then.iter().any(TxnOp::is_change) {
+        call.audit.set_subjects(txn.then.iter().filter_map(TxnOp::subject));
         call.audit.announce(call.deadline).await?;
     }
     let mut memory = ResultMemory::new(&call, txn.then.len())?;
-    // Larger lists get their memory in a preview. A transaction that only reads can be refused afterwards.
-    let (has_lists, has_changes) = (ops.len() < txn.then.len(), changes().next().is_some());
-    if has_lists && has_changes {
-        memory.add(MAX_UNPREVIEWED_BYTES)?;
-    }
     let folder = folder_of_claim(&call, &txn);
     let (idempotency_key, claim) = key_and_claim(&mut call, "txn", folder)?;
-    // Most reads are small, so a read measures its values only if a shard says that they are not.
-    let mut has_memory = has_changes || idempotency_key.is_some() || ops.is_empty();
-    if has_memory {
-        memory.add_stored(&call, ops.clone(), MAX_TXN_BYTES).await?;
-    }
-    let now = match ops.iter().find(|op| op.expires_at.is_some()) {
-        Some(op) => Box::pin(call.time_of_write(&op.cell.row)).await,
-        None => Timestamp(0),
-    };
-    let (plan, mut decision) = loop {
-        let (mut plan, kept_ttls) = plan(&call, &txn, now);
-        let transaction = ExtendedTransaction {
-            rows: Transaction { writes: plan.take_writes(), idempotency_key: idempotency_key.clone() },
-            ranges: txn.ranges().map(|(_, range)| range.clone()).collect(),
-            kept_ttls,
-            claim: claim.clone(),
-            memory: Some(call.gateway.response_memory.clone()),
-            has_memory,
-        };
-        let decision = call.transact(transaction).await?;
-        if !decision.needs_memory {
-            break (plan, decision);
-        }
-        memory.add_stored(&call, ops.clone(), MAX_TXN_BYTES).await?;
-        has_memory = true;
-    };
-    // No preview has reserved memory for the lists of a repeat.
-    let may_refuse = !has_changes || (has_lists && decision.is_repeat);
-    let memory_of_lists = decision.memory.take();
-    let mut results = results(&txn, &plan, decision)?;
+    let Ran { mut results, may_refuse, memory_of_lists } =
+        run(&call, &txn, idempotency_key, claim, &mut memory).await.map_err(|problem| {
+            match problem.failed.as_ref().map(|failed| failed.item) {
+                Some(item) => problem.about(item),
+                None => problem,
+            }
+        })?;
     let (mut cells, mut statuses) = (Vec::new(), Vec::new());
     for (op, result) in txn.then.iter().zip(&mut results) {
         match result {
-            Done::Cell(outcome) => match op {
-                TxnOp::Cell(Op { kind: OpKind::Get, .. }) => cells.extend(outcome.cell()),
-                _ => statuses.push(outcome.status()),
-            },
+            Done::Op(outcome) if op.is_change() => statuses.push(outcome.status()),
+            Done::Op(outcome) => cells.extend(outcome.cells()),
             Done::List(list) => cells.extend(list.cells()),
         }
     }
@@ -130,6 +113,54 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     // The text of the response takes that memory over.
     drop(memory_of_lists);
     memory.respond(may_refuse, &Applied { results })
+}
+
+/// Runs a transaction that its caller may run. If an item rejects it, the problem has that item in `failed`.
+pub(super) async fn run(
+    call: &Call,
+    txn: &Txn,
+    idempotency_key: Option<IdempotencyKey>,
+    claim: Option<KeyClaim>,
+    memory: &mut ResultMemory,
+) -> Result<Ran, Problem> {
+    let ops: Vec<&Op> = txn.ops().map(|(_, op)| op).collect();
+    let has_lists = txn.then.iter().any(|op| op.list().is_some());
+    let has_changes = txn.then.iter().any(TxnOp::is_change);
+    // Larger lists get their memory in a preview. A transaction that only reads can be refused afterwards.
+    if has_lists && has_changes {
+        memory.add(MAX_UNPREVIEWED_BYTES)?;
+    }
+    // Most reads are small, so a read measures its values only if a shard says that they are not.
+    let mut has_memory = has_changes || idempotency_key.is_some() || ops.is_empty();
+    if has_memory {
+        memory.add_stored(call, ops.clone(), MAX_TXN_BYTES).await?;
+    }
+    let now = match ops.iter().find(|op| op.expires_at.is_some()) {
+        Some(op) => Box::pin(call.time_of_write(&op.cell.row)).await,
+        None => Timestamp(0),
+    };
+    let (plan, mut decision) = loop {
+        let (mut plan, kept_ttls) = plan(call, txn, now);
+        let transaction = ExtendedTransaction {
+            rows: Transaction { writes: plan.take_writes(), idempotency_key: idempotency_key.clone() },
+            ranges: txn.ranges().map(|(_, range)| range.clone()).collect(),
+            kept_ttls,
+            claim: claim.clone(),
+            memory: Some(call.gateway.response_memory.clone()),
+            has_memory,
+            has_whole_rows: txn.has_whole_rows(),
+        };
+        let decision = call.transact(transaction).await?;
+        if !decision.needs_memory {
+            break (plan, decision);
+        }
+        memory.add_stored(call, ops.clone(), MAX_TXN_BYTES).await?;
+        has_memory = true;
+    };
+    // No preview has reserved memory for the lists of a repeat.
+    let may_refuse = !has_changes || (has_lists && decision.is_repeat);
+    let memory_of_lists = decision.memory.take();
+    Ok(Ran { results: results(txn, &plan, decision)?, may_refuse, memory_of_lists })
 }
 
 /// Returns the result of each operation, or the reason why the transaction was not applied.
@@ -142,11 +173,17 @@ fn results(
         Found::Rows(lists) => lists,
         Found::TooLarge => return Err(txn_ranges::too_large()),
         Found::Failed(index) => {
-            let (item, _) = txn.ranges().nth(index as usize).ok_or(WriteError::UnexpectedReply)?;
+            let (item, condition) = txn.ranges().nth(index as usize).ok_or(WriteError::UnexpectedReply)?;
             let earlier = plan
                 .rejection(&rows.results)
                 .filter(|it| matches!(it, Rejection::Failed(role, _) if role.item() < item));
-            return Err(problem(txn, earlier.unwrap_or(Rejection::Failed(Role::Condition(item), None))));
+            return Err(earlier.map_or_else(
+                || Problem {
+                    failed: Some(Failed { item, version: None }),
+                    ..Problem::new(Kind::PreconditionFailed, txn_ranges::failure(condition))
+                },
+                |earlier| problem(txn, earlier),
+            ));
         }
         _ => return Err(WriteError::UnexpectedReply.into()),
     };
@@ -156,7 +193,15 @@ fn results(
         TxnOp::List(range) => Ok(Done::List(Listed::new(range, lists.next().unwrap_or_default()))),
         TxnOp::Cell(op) => {
             let (_, version, result) = cells.next().ok_or(WriteError::UnexpectedReply)?;
-            Ok(Done::Cell(Outcome::of(&op.kind, version, result)?))
+            Ok(Done::Op(Outcome::of(&op.kind, version, result)?))
+        }
+        TxnOp::Row(whole) if whole.is_delete => {
+            let (_, version, result) = cells.next().ok_or(WriteError::UnexpectedReply)?;
+            Ok(Done::Op(Outcome::of_deletion(version, &result)?))
+        }
+        TxnOp::Row(whole) => {
+            let row = ReadRow::new(&whole.range, lists.next().unwrap_or_default());
+            Ok(Done::Op(row.map_or(Outcome::NoRow, Outcome::GotRow)))
         }
     };
     txn.then.iter().map(result_of).collect()
@@ -167,10 +212,11 @@ fn results(
 fn folder_of_claim<'t>(call: &Call, txn: &'t Txn) -> Option<&'t str> {
     let checked = txn.checks.iter().filter_map(|test| match test {
         Test::Cell(check) => Some(&*check.cell.row),
-        Test::Range(_) | Test::Lease(_) | Test::Lock { .. } => None,
+        Test::Range(_) | Test::Row(_) | Test::Lease(_) | Test::Lock { .. } => None,
     });
     let listed = txn.ranges().map(|(_, range)| txn_ranges::folder(range));
-    let folder = claim_folder(call, checked.chain(txn.ops().map(|(_, op)| &*op.cell.row)).chain(listed));
+    let named = txn.then.iter().filter(|op| op.list().is_none()).map(TxnOp::row);
+    let folder = claim_folder(call, checked.chain(named).chain(listed));
     let is_in_one_shard =
         |map: Arc<IndexedMap>| map.arcs_in(map.partitioner().arc_of_prefix(folder)).nth(1).is_none();
     let needs_none =
@@ -179,16 +225,18 @@ fn folder_of_claim<'t>(call: &Call, txn: &'t Txn) -> Option<&'t str> {
 }
 
 /// Returns the last of the earlier operations that puts, updates or deletes the cell of an operation.
-fn earlier_write<'t>(txn: &'t Txn, (index, op): (usize, &Op)) -> Option<&'t OpKind> {
-    let earlier = txn.ops().rev().filter(|(at, other)| *at < index && other.cell == op.cell);
-    earlier
-        .map(|(_, other)| &other.kind)
-        .find(|kind| matches!(kind, OpKind::Put(_) | OpKind::Update(_) | OpKind::Delete))
+fn earlier_write<'t>(txn: &'t Txn, (index, op): (usize, &Op)) -> Option<&'t TxnOp> {
+    txn.then[..index].iter().rfind(|earlier| match earlier {
+        TxnOp::Cell(Op { cell, kind: OpKind::Put(_) | OpKind::Update(_), .. }) => *cell == op.cell,
+        other => other.deletes(&op.cell),
+    })
 }
 
 /// Refuses `"lease": "keep"` after a deletion of the cell, which would leave a permanent cell.
 fn check_kept_leases(txn: &Txn) -> Result<(), Problem> {
-    let is_lost = |op: &(usize, &Op)| op.1.keeps_lease() && earlier_write(txn, *op) == Some(&OpKind::Delete);
+    let is_lost = |op: &(usize, &Op)| {
+        op.1.keeps_lease() && earlier_write(txn, *op).is_some_and(|it| it.deletes(&op.1.cell))
+    };
     txn.ops().find(is_lost).map_or(Ok(()), |(index, _)| {
         let detail = "an earlier operation deletes the cell, so it has no lease to keep; name the lease";
         Err(Problem::invalid(detail).about(Item::new(Clause::Then, index)))
@@ -200,7 +248,12 @@ fn check_rights(call: &Call, txn: &Txn) -> Result<(), Problem> {
         let (table, row) = match test {
             Test::Cell(check) => (&*check.cell.table, &check.cell.row),
             Test::Lock { name, .. } => (LOCKS_TABLE, name),
-            Test::Lease(_) | Test::Range(_) => continue,
+            Test::Range(range) | Test::Row(range) => {
+                txn_ranges::check_rights(call, range)
+                    .map_err(|problem| problem.about(Item::new(Clause::If, index)))?;
+                continue;
+            }
+            Test::Lease(_) => continue,
         };
         let refused = || match test {
             Test::Cell(check) => subject("check", &check.cell),
@@ -215,11 +268,8 @@ fn check_rights(call: &Call, txn: &Txn) -> Result<(), Problem> {
             .inspect_err(|_| call.audit.set_subjects([refused()]))
             .map_err(|problem| problem.about(Item::new(Clause::If, index)))?;
     }
-    for (index, op) in txn.ops() {
-        op.check_rights(call).map_err(|problem| problem.about(Item::new(Clause::Then, index)))?;
-    }
-    txn.ranges().try_for_each(|(item, range)| {
-        txn_ranges::check_rights(call, range).map_err(|problem| problem.about(item))
+    txn.then.iter().enumerate().try_for_each(|(index, op)| {
+        op.check_rights(call).map_err(|problem| problem.about(Item::new(Clause::Then, index)))
     })
 }
 
@@ -231,28 +281,40 @@ fn plan(call: &Call, txn: &Txn, now: Timestamp) -> (Plan, Vec<(String, u32)>) {
         let role = Role::Condition(Item::new(Clause::If, index));
         match test {
             Test::Cell(check) => plan.add((check.cell.row.clone(), check.to_row_op()), role),
-            Test::Range(_) => {}
+            Test::Range(_) | Test::Row(_) => {}
             Test::Lease(lease) => plan.add(is_alive(&lease_of(lease)), role),
             Test::Lock { name, lease, token } => {
                 fence(name, &lease_of(lease), *token).into_iter().for_each(|check| plan.add(check, role));
             }
         }
     }
-    for (index, op) in txn.ops() {
-        let (item, CellName { table, row, column }) = (Item::new(Clause::Then, index), &op.cell);
+    for (index, op) in txn.then.iter().enumerate() {
+        let item = Item::new(Clause::Then, index);
+        let op = match op {
+            TxnOp::Cell(op) => op,
+            TxnOp::Row(whole) if whole.is_delete => {
+                plan.add((whole.row().into(), whole.deletion()), Role::Operation(item));
+                continue;
+            }
+            TxnOp::Row(_) | TxnOp::List(_) => continue,
+        };
+        let CellName { table, row, column } = &op.cell;
         kept_ttls.extend(op.keeps_ttl.then(|| (row.clone(), plan.next_index(row))));
         plan.add((row.clone(), op.to_row_op(now, call.max_value_bytes)), Role::Operation(item));
-        let sets_lease = |(_, other): (usize, &Op)| other.cell == op.cell && other.sets_lease();
+        let sets_lease = |other: &TxnOp| match other {
+            TxnOp::Cell(other) => other.cell == op.cell && other.sets_lease(),
+            other => other.deletes(&op.cell),
+        };
         match &op.lease {
             Some(_) if op.keeps_lease() => {
                 // Both see the cell as it was before the transaction.
                 let [exists, own] = keep(table, column);
                 let exists = earlier_write(txn, (index, op)).is_none().then_some(exists);
-                let own = (!txn.ops().any(sets_lease)).then_some(own);
+                let own = (!txn.then.iter().any(sets_lease)).then_some(own);
                 exists.into_iter().chain(own).for_each(|op| plan.add((row.clone(), op), Role::Kept(item)));
             }
             Some(lease) => {
-                let is_last = !txn.ops().filter(|(at, _)| *at > index).any(sets_lease);
+                let is_last = !txn.then[index + 1..].iter().any(sets_lease);
                 plan.attach(&lease_of(lease), [table, row, column], item, is_last);
             }
             None => {}
@@ -273,7 +335,6 @@ fn problem(txn: &Txn, rejection: Rejection) -> Problem {
             let test = if let Role::Condition(item) = role { Some(&txn.checks[item.index()]) } else { None };
             let (detail, version) = match (test, version) {
                 (Some(Test::Lease(_)), _) => (leases::ended(Kind::Gone).detail, None),
-                (Some(Test::Range(range)), _) => (txn_ranges::failure(range).into(), None),
                 (Some(Test::Lock { .. }), _) => {
                     ("the lease does not hold the lock with this token".into(), None)
                 }
@@ -285,5 +346,5 @@ fn problem(txn: &Txn, rejection: Rejection) -> Problem {
             (Problem::new(Kind::PreconditionFailed, detail), role, version)
         }
     };
-    Problem { failed: Some(Failed { item: role.item(), version }), ..problem.about(role.item()) }
+    Problem { failed: Some(Failed { item: role.item(), version }), ..problem }
 }

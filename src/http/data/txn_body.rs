@@ -6,13 +6,14 @@ use quoring_api::{
     command::{Action, Condition, RowOp, Version},
     transaction::{MAX_TXN_BYTES, MAX_TXN_ITEMS},
 };
-use quoring_core::shard::ranges::{MAX_TXN_RANGES, Range};
+use quoring_core::shard::ranges::{MAX_RANGE_CELLS, MAX_TXN_RANGES, Purpose, Range};
 use serde::{Deserialize, Deserializer};
 
 use super::{
     batch_ops::{self, Op, OpJson, TxnOp},
     cell_json,
     txn_ranges::RangeJson,
+    whole_row,
 };
 use crate::http::{
     error::{Clause, Item, Kind, Problem},
@@ -39,16 +40,26 @@ impl Txn {
             .filter_map(|(index, op)| if let TxnOp::Cell(op) = op { Some((index, op)) } else { None })
     }
 
-    /// Returns the conditions on ranges, and then the lists.
+    /// Returns the conditions on ranges and on whole rows, and then the lists and the `get`s of whole rows.
     pub(super) fn ranges(&self) -> impl Iterator<Item = (Item, &Range)> + Clone {
         let conditions = self.checks.iter().enumerate().filter_map(|(index, test)| match test {
-            Test::Range(condition) => Some((Item::new(Clause::If, index), &**condition)),
+            Test::Range(condition) | Test::Row(condition) => {
+                Some((Item::new(Clause::If, index), &**condition))
+            }
             _ => None,
         });
-        conditions.chain(self.then.iter().enumerate().filter_map(|(index, op)| match op {
-            TxnOp::List(list) => Some((Item::new(Clause::Then, index), list)),
-            TxnOp::Cell(_) => None,
-        }))
+        let items = self.then.iter().enumerate().map(|(index, op)| (Item::new(Clause::Then, index), op));
+        let of_rows = items.clone().flat_map(|(item, op)| {
+            let conditions = if let TxnOp::Row(whole) = op { &whole.conditions[..] } else { &[] };
+            conditions.iter().map(move |condition| (item, condition))
+        });
+        conditions.chain(of_rows).chain(items.filter_map(|(item, op)| Some((item, op.list()?))))
+    }
+
+    /// Returns whether an item names a whole row.
+    pub(super) fn has_whole_rows(&self) -> bool {
+        self.checks.iter().any(|test| matches!(test, Test::Row(_)))
+            || self.then.iter().any(|op| matches!(op, TxnOp::Row(_)))
     }
 
     /// Returns whether an item names a lease.
@@ -63,6 +74,8 @@ impl Txn {
 pub(crate) enum Test {
     Cell(Check),
     Range(Box<Range>),
+    /// A condition on a whole row, as a range of one name.
+    Row(Box<Range>),
     /// The lease with this id has not ended.
     Lease(String),
     /// The lease still holds the lock that it was granted with this token.
@@ -106,7 +119,7 @@ pub(crate) fn parse(text: &[u8], max_value_bytes: u64) -> Result<Txn, Problem> {
     }
     if txn.ranges().count() > MAX_TXN_RANGES {
         return Err(Problem::invalid(format!(
-            "more than {MAX_TXN_RANGES} lists and conditions on ranges together"
+            "more than {MAX_TXN_RANGES} lists, gets of whole rows, and conditions on ranges or rows together"
         )));
     }
     let mut written_bytes = 0;
@@ -126,7 +139,9 @@ pub(super) fn too_large() -> Problem {
     let mib = MAX_TXN_BYTES >> 20;
     Problem::new(
         Kind::TooLarge,
-        format!("a transaction may write {mib} MiB of values, and read as much; split it"),
+        format!(
+            "a transaction may write {mib} MiB of values, read as much, and delete rows of up to {MAX_RANGE_CELLS} cells; split it"
+        ),
     )
 }
 
@@ -184,6 +199,8 @@ struct CheckJson {
     #[serde(default, deserialize_with = "json::non_null")]
     to: Option<String>,
     #[serde(default, deserialize_with = "json::non_null")]
+    after: Option<String>,
+    #[serde(default, deserialize_with = "json::non_null")]
     order: Option<String>,
     #[serde(default, deserialize_with = "json::non_null")]
     reverse: Option<bool>,
@@ -203,11 +220,33 @@ fn token<'de, D: Deserializer<'de>>(member: D) -> Result<Option<Version>, D::Err
 }
 
 impl CheckJson {
-    /// Returns whether it has a member that only a range has, or a table without a cell.
-    fn is_about_range(&self) -> bool {
-        [&self.prefix, &self.from, &self.to, &self.order, &self.digest].iter().any(|member| member.is_some())
+    /// Returns whether it has a member that only a range has.
+    fn has_members_of_range(&self) -> bool {
+        [&self.prefix, &self.from, &self.to, &self.after, &self.order].iter().any(|member| member.is_some())
             || self.reverse.or(self.values).is_some()
             || self.limit.is_some()
+    }
+
+    fn into_row_test(self) -> Result<Test, String> {
+        let is_plain = !self.has_members_of_range()
+            && [&self.key, &self.value, &self.base64, &self.lease, &self.lock]
+                .iter()
+                .all(|other| other.is_none())
+            && self.version.or(self.token).is_none()
+            && self.digest.is_some() != self.exists.is_some();
+        let (Some(table), Some(row), true) = (self.table, self.row, is_plain) else {
+            return Err(
+                "without a 'column' it tests the whole row, by exactly one of 'digest' and 'exists'".into()
+            );
+        };
+        let row = whole_row::range(table, &row, Purpose::Headers)?;
+        Ok(Test::Row(whole_row::conditions(&row, self.digest, self.exists)?.remove(0).into()))
+    }
+
+    /// Returns whether it has a member of a range, or a table without a cell.
+    fn is_about_range(&self) -> bool {
+        self.has_members_of_range()
+            || self.digest.is_some()
             || (self.table.is_some()
                 && [&self.key, &self.row, &self.column].iter().all(|name| name.is_none()))
     }
@@ -219,8 +258,8 @@ impl CheckJson {
                 "a condition on a range has only its table, its bounds, and 'digest' or 'exists'".into()
             );
         }
-        let Self { prefix, from, to, order, reverse, values, limit, .. } = self;
-        let range = RangeJson { prefix, from, to, order, reverse, values, limit };
+        let Self { prefix, from, to, after, order, reverse, values, limit, .. } = self;
+        let range = RangeJson { prefix, from, to, after, order, reverse, values, limit };
         Ok(Test::Range(range.into_condition(self.table, self.digest, self.exists)?.into()))
     }
 
@@ -246,6 +285,9 @@ impl TryFrom<CheckJson> for Test {
     type Error = String;
 
     fn try_from(parsed: CheckJson) -> Result<Self, String> {
+        if parsed.table.is_some() && parsed.row.is_some() && parsed.column.is_none() {
+            return parsed.into_row_test();
+        }
         if parsed.is_about_range() {
             return parsed.into_range_test();
         }

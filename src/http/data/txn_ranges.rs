@@ -6,7 +6,7 @@ use hyper::StatusCode;
 use quoring_api::{
     command::{KV_COLUMN, KV_TABLE, ScannedRow},
     format,
-    names::NameRange,
+    names::{NameRange, after_name},
     partitioner::folders,
     transaction::MAX_TXN_BYTES,
 };
@@ -37,6 +37,7 @@ pub(super) struct RangeJson {
     pub(super) prefix: Option<String>,
     pub(super) from: Option<String>,
     pub(super) to: Option<String>,
+    pub(super) after: Option<String>,
     pub(super) order: Option<String>,
     pub(super) reverse: Option<bool>,
     pub(super) values: Option<bool>,
@@ -46,8 +47,8 @@ pub(super) struct RangeJson {
 impl RangeJson {
     /// Returns a list of a table's rows, or of flat keys.
     pub(super) fn into_list(self, table: Option<String>) -> Result<Range, String> {
-        let bounds @ [prefix, from, to] =
-            [&self.prefix, &self.from, &self.to].map(|bound| bound.as_deref().filter(|it| !it.is_empty()));
+        let bounds @ [prefix, from, to, after] = [&self.prefix, &self.from, &self.to, &self.after]
+            .map(|bound| bound.as_deref().filter(|it| !it.is_empty()));
         // A list goes on from its last name and a zero byte, even if that name has the greatest length.
         let names = bounds.into_iter().flatten().map(|bound| bound.strip_suffix('\0').unwrap_or(bound));
         let mut names = names.filter(|name| !name.is_empty()).chain(table.as_deref());
@@ -58,13 +59,20 @@ impl RangeJson {
         if self.limit.is_some_and(|limit| !(1..=MAX_RANGE_CELLS as u64).contains(&limit)) {
             return Err(format!("a 'limit' must be 1 to {MAX_RANGE_CELLS}"));
         }
+        let reverse = self.reverse.unwrap_or(false);
+        let rest = match after {
+            Some(after) if reverse => NameRange::beyond(after, true),
+            Some(after) => NameRange::beyond(&after_name(after), false),
+            None => NameRange::default(),
+        };
         let names = names::bounded(prefix.unwrap_or_default(), from, to).pop();
+        let names = names.and_then(|names| names.intersect(&rest));
         let (column, table) =
             (table.is_none().then(|| KV_COLUMN.into()), table.unwrap_or_else(|| KV_TABLE.into()));
         let purpose = if self.values == Some(false) { Purpose::Headers } else { Purpose::Values };
         let mut list =
             Range::new(table, column, names.unwrap_or_else(|| NameRange::beyond("", true)), purpose);
-        (list.reverse, list.limit) = (self.reverse.unwrap_or(false), self.limit.map(|limit| limit as u32));
+        (list.reverse, list.limit) = (reverse, self.limit.map(|limit| limit as u32));
         Ok(list)
     }
 
@@ -76,16 +84,14 @@ impl RangeJson {
         exists: Option<bool>,
     ) -> Result<Range, String> {
         match (digest, exists) {
-            (Some(text), None) => {
-                let bytes = URL_SAFE_NO_PAD.decode(text).unwrap_or_default();
-                let digest = format::decode::<DIGEST_FORMAT, _>(&bytes)
-                    .map_err(|_| "the 'digest' is none that a list has returned")?;
-                Ok(self.into_list(table)?.expecting(&digest))
-            }
+            (Some(digest), None) => expecting(self.into_list(table)?, &digest),
             (None, Some(_))
-                if self.order.is_some() || self.reverse.or(self.values).is_some() || self.limit.is_some() =>
+                if self.order.is_some()
+                    || self.values.is_some()
+                    || self.limit.is_some()
+                    || (self.reverse.is_some() && self.after.is_none()) =>
             {
-                Err("'exists' takes no 'order', 'reverse', 'limit' or 'values'".into())
+                Err("'exists' takes no 'order', 'limit' or 'values', and 'reverse' only with 'after'".into())
             }
             (None, Some(is_wanted)) => {
                 let Range { table, column, names, .. } = self.into_list(table)?;
@@ -94,6 +100,19 @@ impl RangeJson {
             _ => Err("a condition on a range needs exactly one of 'digest' and 'exists'".into()),
         }
     }
+}
+
+/// Returns the digest of a list that has found these rows, as a client gets it.
+pub(super) fn digest(list: &Range, rows: &[ScannedRow]) -> String {
+    URL_SAFE_NO_PAD.encode(format::encode::<DIGEST_FORMAT>(&list.digest(rows)))
+}
+
+/// Turns a list into the condition that it has a digest; the error is a sentence.
+pub(super) fn expecting(list: Range, digest: &str) -> Result<Range, String> {
+    let bytes = URL_SAFE_NO_PAD.decode(digest).unwrap_or_default();
+    let digest = format::decode::<DIGEST_FORMAT, _>(&bytes)
+        .map_err(|_| "the 'digest' is none that a list or the get of a row has returned")?;
+    Ok(list.expecting(&digest))
 }
 
 /// Checks that the caller may list and read every name of a range. A range that left out the other names
@@ -109,8 +128,10 @@ pub(super) fn check_rights(call: &Call, range: &Range) -> Result<(), Problem> {
         }
         rights.sees_all() || reached == names.to
     };
-    let describe =
-        || format!("'list' or 'read' on a part of this range of table {table:?}; narrow the range");
+    let describe = || match range.row() {
+        Some(row) => format!("'list' or 'read' on row {row:?} of table {table:?}"),
+        None => format!("'list' or 'read' on a part of this range of table {table:?}; narrow the range"),
+    };
     access::check(&call.caller, sees_all, describe).inspect_err(|_| {
         let op = Some(if range.is_list() { "list" } else { "check" });
         call.audit.set_subjects([Subject {
@@ -130,7 +151,11 @@ pub(super) fn folder(Range { names, .. }: &Range) -> &str {
 
 /// Returns what it means that a condition has failed.
 pub(super) fn failure(condition: &Range) -> &'static str {
+    let is_row = condition.row().is_some() && condition.column.is_none();
     match condition.purpose {
+        Purpose::Exists(true) if is_row => "the row does not exist",
+        Purpose::Exists(false) if is_row => "the row exists",
+        _ if is_row => "the row has changed since it was read, or the digest is that of another row",
         Purpose::Exists(true) => "the range is empty",
         Purpose::Exists(false) => "the range is not empty",
         _ => "the range has changed since it was listed, or the digest is that of another range",
@@ -140,8 +165,8 @@ pub(super) fn failure(condition: &Range) -> &'static str {
 /// Returns the problem of ranges that exceed their limits.
 pub(super) fn too_large() -> Problem {
     let detail = format!(
-        "the ranges of a transaction may have {MAX_RANGE_CELLS} cells and {} MiB together; narrow them, or give a \
-         list a 'limit' or \"values\": false",
+        "the ranges and whole rows of a transaction may have {MAX_RANGE_CELLS} cells and {} MiB together; narrow \
+         them, give a list a 'limit', or read with \"values\": false",
         MAX_TXN_BYTES >> 20
     );
     Problem::new(Kind::TooLarge, detail)
@@ -157,7 +182,7 @@ pub(super) struct Listed {
 
 impl Listed {
     pub(super) fn new(list: &Range, rows: Vec<ScannedRow>) -> Self {
-        let digest = URL_SAFE_NO_PAD.encode(format::encode::<DIGEST_FORMAT>(&list.digest(&rows)));
+        let digest = digest(list, &rows);
         let (has_keys, is_cut) = (list.column.is_some(), list.is_cut(&rows));
         let items = rows.into_iter().map(|row| ListItem::new(row, has_keys, list.purpose == Purpose::Values));
         Self { items: items.collect(), has_keys, digest, is_cut }

@@ -40,6 +40,41 @@ async fn only_documented_json_is_accepted() {
 }
 
 #[tokio::test]
+async fn a_member_of_a_wrong_type_is_named_with_its_item_and_its_form() {
+    let server = Server::start().await;
+    let detail = async |target, body: String| server.post(target, &body).await.problem(400)["detail"].take();
+    for (member, value, form) in [
+        ("ttl", "60", r#"such as "60s""#),
+        ("expires_at", "1767225600", r#"such as "2030-01-31T12:00:00Z""#),
+        ("op", "1", "a string"),
+        ("key", "[]", "a string"),
+        ("column", "null", "a string"),
+        ("value", "{}", "a string"),
+        ("content_type", "true", "a string"),
+        ("by", r#""1""#, "a signed integer"),
+        ("if_version", "-1", "a non-negative integer"),
+        ("if_exists", "1", "a boolean"),
+        ("exists", r#""yes""#, "a boolean"),
+        ("version", r#""7""#, "a non-negative integer"),
+        ("digest", "7", "a string"),
+    ] {
+        let (bad, get) = (format!(r#"{{"{member}":{value}}}"#), r#"{"op":"get","key":"k"}"#);
+        let details = if ["exists", "version", "digest"].contains(&member) {
+            vec![("condition 0 of 'if'", detail("/txn", format!(r#"{{"if":[{bad}]}}"#)).await)]
+        } else {
+            vec![
+                ("operation 1 of 'then'", detail("/txn", format!(r#"{{"then":[{get},{bad}]}}"#)).await),
+                ("operation 1", detail("/batch", format!("[{get},{bad}]")).await),
+            ]
+        };
+        for (item, detail) in details {
+            let detail = detail.as_str().unwrap();
+            assert!(detail.contains(&format!("{item}: '{member}': ")) && detail.contains(form), "{detail}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn an_error_names_the_cause_and_quotes_little() {
     let server = Server::start().await;
     let long = "\u{7f}".repeat(1 << 20);

@@ -218,6 +218,47 @@ enum Operation {
     AppendCell(Append<Cell>),
     AppendCellBytes(AppendBytes<Cell>),
     MergeCell(Merge<Cell>),
+    GetRow(GetRow),
+    DeleteRow(DeleteRow),
+}
+
+#[derive(JsonSchema)]
+struct WholeRow {
+    table: Name,
+    row: Name,
+}
+
+#[derive(JsonSchema)]
+struct RowMembers {
+    #[schemars(flatten)]
+    target: WholeRow,
+    /// The digest that the row must have.
+    #[schemars(default)]
+    if_digest: String,
+    /// Whether the row must have a column, or must have none.
+    #[schemars(default)]
+    if_exists: bool,
+}
+
+/// Reads all columns of a row, as they were before the request's writes.
+#[derive(JsonSchema)]
+struct GetRow {
+    #[schemars(extend("const" = "get", "default" = "get"))]
+    op: String,
+    /// Whether cells include their values, as they do by default.
+    #[schemars(default)]
+    values: bool,
+    #[schemars(flatten)]
+    members: RowMembers,
+}
+
+/// Deletes all columns of a row, in order with the request's other writes.
+#[derive(JsonSchema)]
+struct DeleteRow {
+    #[schemars(extend("const" = "delete", "default" = "delete"))]
+    op: String,
+    #[schemars(flatten)]
+    members: RowMembers,
 }
 
 #[derive(JsonSchema)]
@@ -394,6 +435,9 @@ struct Bounds {
     /// The end of the range of names, exclusive.
     #[schemars(default, length(max = MAX_NAME_BYTES))]
     to: String,
+    /// Only names above this one, or with 'reverse' below it.
+    #[schemars(default, length(max = MAX_NAME_BYTES))]
+    after: String,
 }
 
 #[derive(JsonSchema)]
@@ -437,9 +481,20 @@ enum Condition {
     Lock(IfLock),
     RangeDigest(IfRangeDigest),
     RangeExists(IfRangeExists),
+    RowDigest(IfRowDigest),
+    RowExists(IfExists<WholeRow>),
 }
 
-/// The range is as a list has read it. Repeat the list's table and bounds; its other fields have no effect.
+/// The row has the columns and versions that a get has read.
+#[derive(JsonSchema)]
+struct IfRowDigest {
+    #[schemars(flatten)]
+    target: WholeRow,
+    /// The digest in the get's result.
+    digest: String,
+}
+
+/// The range is as a list has read it. Repeat the list's table and bounds, and 'reverse' with 'after'.
 #[derive(JsonSchema)]
 struct IfRangeDigest {
     /// The digest in the list's result.
@@ -520,6 +575,17 @@ enum TxnResult {
     Problem(Problem),
     Keys(RangeKeys),
     Rows(RangeRows),
+    Row(ReadRow),
+}
+
+/// A whole row that was read.
+#[derive(JsonSchema)]
+struct ReadRow {
+    #[schemars(extend("const" = 200))]
+    status: u16,
+    columns: BTreeMap<String, Column>,
+    /// An opaque text for the condition that the row is unchanged.
+    digest: String,
 }
 
 /// The flat keys that a transaction has listed.
@@ -557,6 +623,7 @@ pub struct Results(Vec<OperationResult>);
 enum OperationResult {
     Success(Success),
     Problem(Problem),
+    Row(ReadRow),
 }
 
 #[derive(JsonSchema)]

@@ -65,6 +65,9 @@ impl ClusterVersion {
     /// Imported keys of etcd keep their revisions, and a keyspace can allow larger requests.
     #[doc(hidden)]
     pub const KEPT_REVISIONS: Self = Self(14);
+    /// Transactions and batches get, test and delete whole rows.
+    #[doc(hidden)]
+    pub const WHOLE_ROWS: Self = Self(14);
 }
 
 /// The versions that this binary supports.

@@ -3,16 +3,21 @@
 //! An update may be refused after earlier operations of its write have succeeded, and the rows of a
 //! transaction are applied only if all of them can be. Both are therefore drafted first. A write of neither
 //! kind takes the shorter way of [`super::machine`], whose rules hold here, too.
+//!
+//! The deletion of a whole row is drafted as the deletion of each cell that the row has. That is exact even
+//! if an intent stores the draft for later: the intent locks the row, so no column appears in between.
 
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    ops::ControlFlow,
 };
 
 use bytes::Bytes;
 use quoring_api::{
     command::{Action, Condition, OpResult, RowOp, Timestamp, Version, Write, WriteResult},
     ids::Position,
+    names::CELL_OVERHEAD_BYTES,
     transaction::Size,
     update::{Change, Refusal, Update, parse_number},
 };
@@ -22,13 +27,17 @@ use super::{
     json_merge, keys,
     leases::{LeaseCells, Rejection, add_note},
     meta::{Revised, shortens},
+    ranges::MAX_RANGE_CELLS,
     usage,
-    view::{Fatal, View},
+    view::{Fatal, View, try_scan},
 };
 
 /// A merge spends this many times the size of its value from the budget, beyond reading the value: parsing is
 /// slower than copying.
 const MERGE_COST: usize = 3;
+
+/// What a row's deletion spends from the budget for each cell, live or expired, beyond its stored bytes.
+const SCANNED_CELL_COST: usize = 256;
 
 /// The keys of cells, each with its new encoding, or with `None` if it is removed.
 pub(super) type Changes = Vec<(Vec<u8>, Option<Bytes>)>;
@@ -70,6 +79,15 @@ struct Drafted<'a> {
 /// The table and the column of a cell.
 type Name<'w> = (&'w str, &'w str);
 
+/// A live cell of a row that a write deletes.
+struct Doomed {
+    column: String,
+    version: Version,
+    /// The encoded cell without its value.
+    header: Bytes,
+    value_bytes: usize,
+}
+
 impl<V: View + ?Sized> Drafter<'_, V> {
     /// Drafts a write. One that changes a value takes the next version.
     pub(super) fn draft(
@@ -86,6 +104,15 @@ impl<V: View + ?Sized> Drafter<'_, V> {
         let row = write.row.as_ref();
         let measures_growth = self.measures_growth
             || write.ops.iter().any(|op| matches!(op.action, Action::LimitGrowth { .. }));
+        let mut doomed: BTreeMap<&str, Vec<Doomed>> = BTreeMap::new();
+        for op in write.ops.iter().filter(|op| matches!(op.action, Action::DeleteRow)) {
+            if let Entry::Vacant(cells) = doomed.entry(op.table.as_ref()) {
+                let Some(found) = self.read_doomed(op.table.as_ref(), position, row)? else {
+                    return rejected(WriteResult::TooLarge);
+                };
+                cells.insert(found);
+            }
+        }
         // The live cells before the write, encoded, as far as an operation depends on them.
         let mut slots: BTreeMap<Name<'_>, Option<Bytes>> = BTreeMap::new();
         // The lengths of the values that no operation uses. The slots have only the headers of those cells.
@@ -94,8 +121,10 @@ impl<V: View + ?Sized> Drafter<'_, V> {
             write.ops.iter().filter(|op| uses_value(op)).filter_map(name_of).collect();
         for (index, op) in write.ops.iter().enumerate() {
             if matches!(op.action, Action::DeleteRow) {
-                // No request combines this with an update, or puts it into a transaction.
-                return rejected(WriteResult::TooLarge);
+                let current = doomed[op.table.as_ref()].iter().map(|cell| cell.version).max();
+                if !holds(&op.condition, current) {
+                    return rejected(WriteResult::Failed { op: index as u32, current });
+                }
             }
             let is_blind = matches!(op.action, Action::Put { .. }) && op.condition == Condition::Always;
             let Some(name) = name_of(op).filter(|_| measures_growth || !is_blind) else { continue };
@@ -130,6 +159,16 @@ impl<V: View + ?Sized> Drafter<'_, V> {
         let mut returned: BTreeSet<Name<'_>> = BTreeSet::new();
         let mut drafted: BTreeMap<Name<'_>, Option<Drafted<'_>>> = BTreeMap::new();
         let (mut results, mut size) = (Vec::with_capacity(write.ops.len()), Size::default());
+        for (table, cell) in doomed.iter().flat_map(|(table, cells)| cells.iter().map(|cell| (*table, cell)))
+        {
+            // An intent has the key of each such cell.
+            size.written += (CELL_OVERHEAD_BYTES + table.len() + row.len() + cell.column.len()) as u64;
+            if let Entry::Vacant(slot) = slots.entry((table, &cell.column)) {
+                dropped.insert(*slot.key(), cell.value_bytes);
+                slot.insert(Some(cell.header.clone()));
+            }
+        }
+        let mut emptied: BTreeSet<&str> = BTreeSet::new();
         let (mut takes_version, mut is_shortening) = (false, false);
         let mut leases = LeaseCells::new(self.view, (position, row), fresh.version, self.now, self.revised);
         for (index, op) in write.ops.iter().enumerate() {
@@ -146,6 +185,13 @@ impl<V: View + ?Sized> Drafter<'_, V> {
                         return rejected(WriteResult::Refused { op, why: Refusal::ValueTooLarge });
                     }
                 }
+            }
+            if matches!(op.action, Action::DeleteRow) {
+                let table = op.table.as_ref();
+                let stored = if emptied.insert(table) { &doomed[table][..] } else { &[] };
+                let removed = delete_row(&mut drafted, table, stored);
+                takes_version |= removed > 0;
+                results.push(OpResult::Deleted(removed));
             }
             let Some(name) = name_of(op) else { continue };
             let old = slots.get(&name).and_then(Option::as_ref);
@@ -202,7 +248,9 @@ impl<V: View + ?Sized> Drafter<'_, V> {
         }
 
         for (name, version) in updated(write, &slots)? {
-            leases.keep(name, version)?;
+            if !emptied.contains(name.0) {
+                leases.keep(name, version)?;
+            }
         }
 
         let mut growth_of: BTreeMap<&str, i64> = BTreeMap::new();
@@ -292,6 +340,31 @@ impl<V: View + ?Sized> Drafter<'_, V> {
         Ok(is_live.then_some(bytes))
     }
 
+    /// Returns the live cells of a row; `None` if they exceed the budget, or the cells that a range may have.
+    fn read_doomed(
+        &mut self,
+        table: &str,
+        position: Position,
+        row: &str,
+    ) -> Result<Option<Vec<Doomed>>, Fatal> {
+        let ((from, to), mut cells, mut fits) = (keys::row(table, position, row), Vec::new(), true);
+        try_scan(self.view, (&from, &to), false, |key, encoded| {
+            let (header, value) = cell::read(encoded)?;
+            if header.is_live(self.now) {
+                cells.push(Doomed {
+                    column: keys::read_cell(key)?.column.into(),
+                    version: header.version,
+                    header: Bytes::copy_from_slice(&encoded[..encoded.len() - value.len()]),
+                    value_bytes: value.len(),
+                });
+            }
+            fits =
+                self.spend(SCANNED_CELL_COST + key.len() + encoded.len()) && cells.len() <= MAX_RANGE_CELLS;
+            Ok(if fits { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })?;
+        Ok(fits.then_some(cells))
+    }
+
     /// Takes bytes from the budget. If the budget is smaller, it returns false and takes all, so that later
     /// writes read nothing.
     fn spend(&mut self, bytes: usize) -> bool {
@@ -303,6 +376,23 @@ impl<V: View + ?Sized> Drafter<'_, V> {
     fn expires_at(&self, ttl_ms: Option<u64>) -> Option<Timestamp> {
         ttl_ms.map(|ttl_ms| Timestamp(self.now.0.saturating_add(ttl_ms)))
     }
+}
+
+/// Removes a table's drafted cells and these stored ones, and returns how many of them there were.
+fn delete_row<'w>(
+    drafted: &mut BTreeMap<Name<'w>, Option<Drafted<'_>>>,
+    table: &'w str,
+    stored: &'w [Doomed],
+) -> u64 {
+    let mut removed = 0;
+    for cell in stored {
+        if let Entry::Vacant(untouched) = drafted.entry((table, &cell.column)) {
+            untouched.insert(None);
+            removed += 1;
+        }
+    }
+    let of_table = drafted.range_mut((table, "")..).take_while(|(name, _)| name.0 == table);
+    removed + of_table.filter_map(|(_, cell)| cell.take()).count() as u64
 }
 
 /// Returns the cell that an operation names, if it names one.

@@ -17,6 +17,9 @@
 //! - An import replaces the index entries of whatever it replaces ([`super::import`]).
 //! - An entry of the expiry index ends only a cell that has the entry's expiry (`reclaim`).
 //!
+//! From that entry on, a step also reads a range of one name without the indexes of ranges
+//! ([`super::ranges`]).
+//!
 //! **A cluster that begins at version 14 never has a stale entry.** An entry becomes stale only if a refund
 //! changes a cell between two imports. The leader that proposes the refund knows the cluster's version, so it
 //! puts the switch before the refund. The version of the backup does not matter, because a backup has neither

@@ -239,14 +239,11 @@ impl<S: State + ?Sized> Participant<'_, S> {
 
     fn lock_ranges(&mut self, id: TxnId) -> Result<(), Fatal> {
         let at = self.meta.last_time;
-        let intents = self.extension.parts(self.shard.partitioner).map(|(_, range, arc)| RangeIntent {
-            id,
-            at,
-            table: range.table.clone(),
-            names: range.read_names().clone(),
-            arc,
+        let intents = self.extension.own_parts(self.shard.partitioner, self.meta).map(|(_, range, arc)| {
+            RangeIntent { id, at, table: range.table.clone(), names: range.read_names().clone(), arc }
         });
-        ranges::intents::add(self.state, self.shard.group, self.meta, intents.collect())
+        let intents = intents.collect();
+        ranges::intents::add(self.state, self.shard.group, self.meta, intents)
     }
 
     /// Returns the reply to a transaction that may have been here before. This precedes all conditions, which
@@ -406,7 +403,7 @@ impl<S: State + ?Sized> Participant<'_, S> {
     /// Returns whether each part of the ranges has its range intent, in one piece.
     fn holds_ranges(&self, id: TxnId) -> Result<bool, Fatal> {
         let held = ranges::intents::held(self.state, self.shard.group, self.meta)?;
-        Ok(self.extension.parts(self.shard.partitioner).all(|(_, range, arc)| {
+        Ok(self.extension.own_parts(self.shard.partitioner, self.meta).all(|(_, range, arc)| {
             held.iter().any(|it| {
                 (it.id, &it.table, &it.names, it.arc) == (id, &range.table, range.read_names(), arc)
             })

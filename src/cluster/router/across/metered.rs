@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quoring_api::{
-    command::{Command, Query, QueryResult, Reply, ScannedRow},
+    command::{Cell, Command, Query, QueryResult, Reply, ScannedRow},
     error::Error,
     names::NameItem,
 };
@@ -69,11 +69,10 @@ impl<S: Shards> Shards for Metered<'_, S> {
 
 /// Counts values as in JSON, so that a page without room is refused before the work of escaping them.
 fn size_bytes(result: &QueryResult) -> usize {
-    let of_row = |ScannedRow { row, columns, .. }: &ScannedRow| {
-        let cells =
-            columns.iter().map(|(name, cell)| ITEM_BYTES + name.len() + ReadCell::max_json_bytes(cell));
-        ITEM_BYTES + row.len() + cells.sum::<usize>()
+    let of_columns = |columns: &[(String, Cell)]| -> usize {
+        columns.iter().map(|(name, cell)| ITEM_BYTES + name.len() + ReadCell::max_json_bytes(cell)).sum()
     };
+    let of_row = |ScannedRow { row, columns, .. }: &ScannedRow| ITEM_BYTES + row.len() + of_columns(columns);
     let of_item = |item: &NameItem| match item {
         NameItem::Row(row) => of_row(row),
         NameItem::Prefix(prefix) => ITEM_BYTES + prefix.len(),
@@ -81,6 +80,8 @@ fn size_bytes(result: &QueryResult) -> usize {
     match result {
         QueryResult::Rows { rows, .. } => rows.iter().map(of_row).sum(),
         QueryResult::Names(page) => page.items.iter().map(of_item).sum(),
+        QueryResult::Columns { columns, .. } => of_columns(columns),
+        QueryResult::Cell(cell) => ITEM_BYTES + ReadCell::max_json_bytes(cell),
         QueryResult::Tables(tables) => tables.iter().map(|table| ITEM_BYTES + table.len()).sum(),
         _ => 0,
     }

@@ -487,13 +487,11 @@ impl State {
 
     fn apply_any(&mut self, group: GroupId, proposal: AnyProposal) -> additions::AnyReply {
         let (mut run, mut changed) = (CommandRun::new(self.shard(group)), Overlay::new(&self.groups[&group]));
-        if self
-            .real
-            .as_ref()
-            .is_some_and(|map| map.settings.version >= quoring_api::format::ClusterVersion::REVISED_RULES)
-        {
-            let revise = <AnyProposal>::Added(additions::AddedProposal::Revise);
-            additions::apply_proposal(&mut run, &mut changed, revise, self.now.into()).unwrap();
+        for switch in [additions::AddedProposal::Revise, additions::AddedProposal::ExactImports] {
+            if self.real.as_ref().is_some_and(|map| map.settings.version >= switch.since()) {
+                let switch = <AnyProposal>::Added(switch);
+                additions::apply_proposal(&mut run, &mut changed, switch, self.now.into()).unwrap();
+            }
         }
         let (reply, _) =
             additions::apply_proposal(&mut run, &mut changed, proposal, self.now.into()).unwrap();

@@ -19,6 +19,10 @@
 //! The whole range is thus as it was read at the commit entry, which is the transaction's instant. A range
 //! intent changes nothing, so several may overlap, reads pass them, and a backup leaves them out.
 //!
+//! **A whole row is a range of one name.** All its cells have one position, so one shard has all of it, also
+//! after a split. The argument above holds as it is: a column that appears is a write to that name. From
+//! cluster version 14, the shard finds the row's cells and its intent by their keys (`row`).
+//!
 //! # Example: two guests want the last bed
 //!
 //! Ann and Bob have both listed the four bookings under `room/7/`. Each now sends that digest with a put.
@@ -43,6 +47,7 @@ pub(super) mod intents;
 pub(super) mod pending;
 mod range;
 pub(super) mod read;
+mod row;
 
 #[doc(hidden)]
 pub use self::extension::ReadStep;

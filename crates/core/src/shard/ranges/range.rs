@@ -102,6 +102,25 @@ impl Range {
         Some(KeyRange { start: partitioner.position(from), end: Position(end) })
     }
 
+    /// Returns the name of a range that has only one. It is not for programs.
+    #[doc(hidden)]
+    pub fn row(&self) -> Option<&str> {
+        let NameRange { from, to } = &self.names;
+        (to.as_deref()?.strip_suffix('\0')? == from).then_some(from)
+    }
+
+    /// Works as [`Self::arc`], but gives a [row](Self::row) only its position. It is not for programs.
+    ///
+    /// Gateways choose their shards by this arc. Range intents store the other one, on which the replicas of
+    /// all releases have to agree.
+    #[doc(hidden)]
+    pub fn needed_arc(&self, partitioner: AnyPartitioner) -> Option<KeyRange> {
+        let Some(start) = self.row().map(|row| partitioner.position(row)) else {
+            return self.arc(partitioner);
+        };
+        Some(KeyRange { start, end: Position(start.0.wrapping_add(1)) })
+    }
+
     /// Returns whether it is a list, or a condition that holds for these rows.
     pub fn holds(&self, rows: &[ScannedRow]) -> bool {
         match self.purpose {
@@ -162,6 +181,17 @@ mod tests {
             let range = Range::new("t".into(), None, NameRange { from, to }, Purpose::Values);
             for (_, partitioner) in AnyPartitioner::NAMES.iter().filter(|_| range.names.contains(&name)) {
                 prop_assert!(range.arc(*partitioner).unwrap().contains(partitioner.position(&name)));
+                prop_assert!(range.needed_arc(*partitioner).unwrap().contains(partitioner.position(&name)));
+            }
+        }
+
+        #[test]
+        fn a_row_needs_one_position(name in NAME) {
+            let range = Range::new("t".into(), None, NameRange::of_name(&name), Purpose::Values);
+            for (_, partitioner) in AnyPartitioner::NAMES {
+                let (arc, position) = (range.needed_arc(*partitioner).unwrap(), partitioner.position(&name));
+                prop_assert_eq!((arc.start, arc.last()), (position, position));
+                prop_assert!(range.arc(*partitioner).unwrap().covers(&arc));
             }
         }
     }

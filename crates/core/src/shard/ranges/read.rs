@@ -1,4 +1,5 @@
-//! Reads a shard's parts of a transaction's ranges from the name index, or from a [folder]'s cells.
+//! Reads a shard's parts of a transaction's ranges from the name index, or from the cells of a [folder] or a
+//! [row].
 //!
 //! A step does this at every replica, so the work is bounded by counts and never by time. It reads no cell
 //! outside its arc, because those differ between replicas.
@@ -15,6 +16,7 @@ use super::{
     intents::{self, RangeIntent},
     pending,
     range::{Purpose, Range},
+    row,
 };
 use crate::shard::{
     AnyShard, cell, keys, leases,
@@ -32,7 +34,7 @@ pub(in crate::shard) fn read_in_step(
     meta: &mut Meta,
     extension: &Extension,
 ) -> Result<Option<Found>, Fatal> {
-    if extension.arc.is_some() {
+    if extension.needs_indexes(meta) {
         pending::switch(state, shard.group, meta, true)?;
         if meta.txn_and_index.index == Index::Off {
             meta.txn_and_index.index = Index::Building;
@@ -51,6 +53,7 @@ pub(in crate::shard) fn read(
     let Some(arc) = extension.arc else { return Ok(Some(Found::default())) };
     let mut view = Overlay::new(view);
     match (meta.txn_and_index.index, &extension.hints) {
+        _ if !extension.needs_indexes(meta) => {}
         (Index::Sweeping | Index::Complete, _) => {}
         (Index::Building, Some((group, hints))) if *group == shard.group => {
             for [table, row, column] in hints {
@@ -73,7 +76,7 @@ pub(in crate::shard) fn read(
     let mut walk =
         Walk { view: &view, shard, meta, held, is_previewed, amount: Amount::default(), entries: 0 };
     let mut all = vec![Vec::new(); extension.ranges.len()];
-    for (index, range, arc) in extension.parts(shard.partitioner) {
+    for (index, range, arc) in extension.own_parts(shard.partitioner, meta) {
         match walk.part(range, arc, &mut all[index])? {
             End::Read => {}
             End::Locked if extension.waits_in(range) => return Ok(None),
@@ -91,7 +94,7 @@ enum End {
 
 /// What a walk has read of a cell.
 enum Seen<'a> {
-    /// Its entry in the index, which is its header.
+    /// Its header, as the index has it. A value that follows is ignored.
     Entry(&'a [u8]),
     Whole(&'a Bytes),
 }
@@ -108,6 +111,9 @@ struct Walk<'a> {
 
 impl Walk<'_> {
     fn part(&mut self, range: &Range, arc: KeyRange, rows: &mut Vec<ScannedRow>) -> Result<End, Fatal> {
+        if let Some(name) = row::name(self.meta, range) {
+            return self.row(range, arc, name, rows);
+        }
         if pending::may_change(self.view, self.shard, self.meta, range, arc)? {
             return Ok(End::Locked);
         }
@@ -121,6 +127,36 @@ impl Walk<'_> {
             }
             return Ok(End::Read);
         }
+        self.by_index(range, arc, rows)
+    }
+
+    fn row(
+        &mut self,
+        range: &Range,
+        arc: KeyRange,
+        name: &str,
+        rows: &mut Vec<ScannedRow>,
+    ) -> Result<End, Fatal> {
+        let position = self.shard.partitioner.position(name);
+        if row::may_change(self.view, self.meta, &range.table, position, name)? {
+            return Ok(End::Locked);
+        }
+        // The index spares a step the values that nobody wants, which may have megabytes.
+        let wants_values = range.purpose == Purpose::Values;
+        if self.meta.has_whole_index() && (!wants_values || range.column.is_some()) {
+            return self.by_index(range, arc, rows);
+        }
+        let ((from, to), mut end) = (keys::row(&range.table, position, name), None);
+        try_scan(self.view, (&from, &to), false, |key, encoded| {
+            let whole = wants_values.then(|| Bytes::copy_from_slice(encoded));
+            let seen = whole.as_ref().map_or(Seen::Entry(encoded), Seen::Whole);
+            end = self.visit(range, arc, (name.into(), keys::read_cell(key)?.column.into(), seen), rows)?;
+            Ok(if end.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+        Ok(end.unwrap_or(End::Read))
+    }
+
+    fn by_index(&mut self, range: &Range, arc: KeyRange, rows: &mut Vec<ScannedRow>) -> Result<End, Fatal> {
         let ((from, to), mut end) =
             (self.meta.name_index(self.shard.group).entries_in(&range.table, range.read_names()), None);
         try_scan(self.view, (&from, &to), false, |key, entry| {

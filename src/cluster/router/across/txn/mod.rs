@@ -91,11 +91,23 @@ pub struct ExtendedTransaction {
     pub(crate) memory: Option<MemoryBudget>,
     /// Whether the values of its rows may be large. Only a read without a key may say no.
     pub(crate) has_memory: bool,
+    /// Whether its request names a whole row, so that no gateway of 0.4.0 can have run it. It is not for
+    /// programs.
+    #[doc(hidden)]
+    pub has_whole_rows: bool,
 }
 
 impl From<Transaction> for ExtendedTransaction {
     fn from(rows: Transaction) -> Self {
-        Self { rows, ranges: Vec::new(), kept_ttls: Vec::new(), claim: None, memory: None, has_memory: true }
+        Self {
+            rows,
+            ranges: Vec::new(),
+            kept_ttls: Vec::new(),
+            claim: None,
+            memory: None,
+            has_memory: true,
+            has_whole_rows: false,
+        }
     }
 }
 
@@ -136,14 +148,19 @@ async fn drive<S: Participants>(
     transaction: ExtendedTransaction,
     deadline: Instant,
 ) -> Result<ExtendedDecision, WriteError> {
-    let ExtendedTransaction { rows, ranges, kept_ttls, claim, memory, has_memory } = transaction;
+    let ExtendedTransaction { rows, ranges, kept_ttls, claim, memory, has_memory, has_whole_rows } =
+        transaction;
     let Transaction { writes, idempotency_key } = rows;
     if writes.is_empty() && ranges.is_empty() {
         claimed(&claim).await?;
         return Ok(ExtendedDecision::new(Vec::new(), Vec::new(), Found::default()));
     }
     let partitioner = shards.require_map().map_err(WriteError::Failed)?.partitioner();
-    let (rows, indexes) = Rows::new(partitioner, writes, ranges, kept_ttls);
+    // Only the home remembers a request, so a repeat must find the home that its first gateway has chosen.
+    // One of 0.4.0 chooses by the whole arc of a range, even of one name.
+    let may_have_old_home = idempotency_key.is_some() && !has_whole_rows;
+    let arc_of = if may_have_old_home { Range::arc } else { Range::needed_arc };
+    let (rows, indexes) = Rows::new(partitioner, writes, (ranges, arc_of), kept_ttls);
     let previews = Previews::new(memory.map(|budget| budget.nothing()));
     // An answer that has to be remembered goes through the home's log.
     let is_read = idempotency_key.is_none() && !rows.writes.iter().any(may_change);
@@ -203,9 +220,9 @@ struct Driver<S> {
 
 impl<S: Participants> Driver<S> {
     /// Previews the ranges if a shard has asked for that. Ranges in several shards also need a preview before
-    /// they are locked, or if a limit may cut them.
+    /// they are locked, or if a limit may cut them. A row holds up no more than a cell does, and needs none.
     async fn preview(&mut self, will_lock: bool) -> Result<Found, Error> {
-        let is_worthwhile = |range: &Range| will_lock || range.may_be_cut();
+        let is_worthwhile = |range: &Range| range.row().is_none() && (will_lock || range.may_be_cut());
         if self.previews.is_needed || self.rows.ranges.iter().any(is_worthwhile) {
             let parts = self.rows.divide(&self.shards)?;
             if self.previews.is_needed || parts.len() > 1 {

@@ -158,11 +158,12 @@ pub(super) struct Rows {
 }
 
 impl Rows {
-    /// Sorts the writes. It also returns the index that each had before.
+    /// Sorts the writes. It also returns the index that each had before. The home is not before the end of
+    /// the arc that `arc_of` gives a range.
     pub(super) fn new(
         partitioner: AnyPartitioner,
         writes: Vec<Write>,
-        ranges: Vec<Range>,
+        (ranges, arc_of): (Vec<Range>, impl Fn(&Range, AnyPartitioner) -> Option<KeyRange>),
         kept_ttls: Vec<(String, u32)>,
     ) -> (Self, Vec<usize>) {
         let place = |(index, write): (usize, Write)| {
@@ -170,7 +171,7 @@ impl Rows {
         };
         let mut placed: Vec<_> = writes.into_iter().enumerate().map(place).collect();
         placed.sort_unstable_by(|a, b| (a.0, &a.1.row).cmp(&(b.0, &b.1.row)));
-        let ends = ranges.iter().filter_map(|range| Some((false, range.arc(partitioner)?.last())));
+        let ends = ranges.iter().filter_map(|range| Some((false, arc_of(range, partitioner)?.last())));
         let (_, home) = ends.chain(placed.last().map(|last| last.0)).max().unwrap_or_default();
         let (positions, writes, indexes) =
             placed.into_iter().map(|((_, position), write, index)| (position, write, index)).collect();
@@ -185,7 +186,7 @@ impl Rows {
         let map = shards.require_map()?;
         let (ordinary, last) =
             self.positions.split_at(self.writes.partition_point(|write| !comes_last(write)));
-        let arcs = self.ranges.iter().filter_map(|range| range.arc(map.partitioner()));
+        let arcs = self.ranges.iter().filter_map(|range| range.needed_arc(map.partitioner()));
         let mut parts = divide(&map, ordinary, arcs.collect())?;
         for position in last {
             part_at(&map, &mut parts, *position)?.rows.end += 1;

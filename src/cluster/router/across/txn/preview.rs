@@ -17,10 +17,11 @@ use futures_util::{
     stream,
 };
 use quoring_api::{
-    command::{Query, ScannedRow},
+    command::{Columns, Query, QueryResult, ScannedRow},
     error::Error,
     ids::{GroupId, KeyRange, Position},
     names::{NameItem, NameRange},
+    transaction::MAX_TXN_BYTES,
 };
 use quoring_core::shard::ranges::{Amount, Found, MAX_RANGE_CELLS, Purpose, Range};
 use tokio::time::Instant;
@@ -36,7 +37,7 @@ use crate::{
                 names::{self, NameSelection},
             },
         },
-        rpc::shard::Consistency,
+        rpc::shard::{Consistency, UNEXPECTED_REPLY},
     },
     runtime::memory::Reservation,
 };
@@ -179,6 +180,9 @@ async fn list(
     spare_rows: usize,
     deadline: Instant,
 ) -> Result<Vec<ScannedRow>, Error> {
+    if let Some(row) = range.row() {
+        return list_row(shards, range, row, deadline).await;
+    }
     let select = |names: &NameRange, consistency| NameSelection {
         ranges: names.intersect(&range.names).into_iter().collect(),
         column: range.column.clone(),
@@ -223,6 +227,57 @@ async fn list(
         if Instant::now() >= deadline {
             return Err(unread());
         }
+    }
+}
+
+/// Lists a range of one name, from the shard of that row alone.
+async fn list_row(
+    shards: &impl Shards,
+    range: &Range,
+    row: &str,
+    deadline: Instant,
+) -> Result<Vec<ScannedRow>, Error> {
+    let position = shards.require_map()?.partitioner().position(row).0;
+    let mut found = [ScannedRow { position, row: row.into(), columns: Vec::new(), too_large: false }];
+    // One cell proves that the row exists.
+    let needs_one = range.column.is_some() || matches!(range.purpose, Purpose::Exists(_));
+    let (values, mut after) = (range.purpose == Purpose::Values, None);
+    loop {
+        let (table, limit) = (range.table.clone(), if needs_one { 1 } else { MAX_RANGE_CELLS as u32 + 1 });
+        let query = match range.column.clone() {
+            Some(column) => Query::Cell { table, row: row.into(), column },
+            None => Query::Columns(Columns {
+                table,
+                row: row.into(),
+                after,
+                values,
+                limit,
+                max_bytes: MAX_TXN_BYTES as u32,
+            }),
+        };
+        let (reply, _) =
+            shards.query_covered(Target::Row(row), query, Consistency::Linearizable, deadline).await?;
+        let (columns, next) = match (reply.result, &range.column) {
+            (QueryResult::Columns { columns, next }, _) => (columns, next),
+            (QueryResult::Cell(mut cell), Some(column)) => {
+                if !values {
+                    cell.bytes.clear();
+                }
+                (vec![(column.clone(), cell)], None)
+            }
+            (QueryResult::Missing(_), _) => (Vec::new(), None),
+            _ => return Err(Error::Unavailable(UNEXPECTED_REPLY.into())),
+        };
+        found[0].columns.extend(columns);
+        let (mut amount, exists) = (Amount::default(), !found[0].columns.is_empty());
+        amount.add_rows(&found);
+        if next.is_none() || (needs_one && exists) || !amount.fits(true) {
+            return Ok(if exists { found.into() } else { Vec::new() });
+        }
+        if Instant::now() >= deadline {
+            return Err(unread());
+        }
+        after = next;
     }
 }
 

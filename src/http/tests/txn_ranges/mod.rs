@@ -1,5 +1,7 @@
 //! Lists and conditions on ranges in `POST /txn`, from socket to model and back.
 
+mod whole_rows;
+
 use quoring_api::{
     command,
     format::ClusterVersion,
@@ -103,6 +105,11 @@ async fn a_list_keeps_its_bounds_order_and_limit() {
             (json!({ "prefix": "r/", "limit": 5 }), &KEYS[2..6], false),
             (json!({ "reverse": true, "limit": 3 }), &["é", "r0", "r/7/é"], true),
             (json!({ "reverse": true, "to": "r/1" }), &["r", "0"], false),
+            (json!({ "after": "r/3" }), &KEYS[4..], false),
+            (json!({ "after": "", "prefix": "r/" }), &KEYS[2..6], false),
+            (json!({ "after": "r", "from": "r/3", "limit": 1 }), &KEYS[3..4], true),
+            (json!({ "after": "r/3", "reverse": true, "prefix": "r" }), &["r/1", "r"], false),
+            (json!({ "after": "r0", "prefix": "r/" }), &[], false),
             (json!({ "prefix": "none" }), &[], false),
             (json!({ "from": "é", "to": "0" }), &[], false),
             (json!({ "prefix": "r/", "from": "é" }), &[], false),
@@ -180,6 +187,21 @@ async fn a_digest_depends_on_exactly_what_its_list_has_read() {
             let digest = server.listed(range).await["digest"].take();
             server.apply(&change).await;
             assert_eq!(server.holds(&with(&whole, "digest", digest)).await, holds, "{range} {change}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_condition_covers_only_the_names_after_its_start() {
+    let (later, earlier) =
+        (json!({ "prefix": "r/", "after": "r/3" }), json!({ "after": "r/3", "reverse": true }));
+    let server = ordered().await;
+    let conditions = [server.unchanged(&later).await, server.unchanged(&earlier).await];
+    for (key, holds) in [("r/3", [true, true]), ("r/4", [false, true]), ("r/2", [false, false])] {
+        server.apply(&put(key)).await;
+        for ((condition, range), holds) in conditions.iter().zip([&later, &earlier]).zip(holds) {
+            assert_eq!(server.holds(condition).await, holds, "{key} {range}");
+            assert_eq!(server.holds(&with(range, "exists", false)).await, holds, "{key} {range}");
         }
     }
 }
