@@ -1,6 +1,7 @@
 //! `quoring import` and `quoring export`.
 
 mod progress;
+mod unpacking;
 
 use std::{
     fs::File,
@@ -20,16 +21,18 @@ use super::{
     data::{Connection, block_on, runtime},
     exit::{Failure, print_line},
 };
-use crate::tools::import_export::{self, Error, Format, Input, Leased, Selection};
+use crate::tools::import_export::{self, Error, Format, Leased, Options, Reader, Selection};
 
-/// Import ndjson, CSV, or a dump of etcd or Consul
+/// Import JSON, CSV, or a dump of etcd or Consul
 ///
-/// The whole file is checked before anything is written. Existing cells are overwritten. If two lines name
-/// the same cell, the later line wins. To resume an interrupted import, run the same command again.
+/// JSON may be lines or an array, of cells or of records. The file may be compressed with gzip or zstd. The
+/// whole file is checked before anything is written. Existing cells are overwritten. If two lines name the
+/// same cell, the later line wins. To resume an interrupted import, run the same command again.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     quoring import cells.ndjson\n  \
     quoring import people.csv --table people --row-column email\n  \
+    quoring import sales.jsonl.gz --table sales --row-column shop,number\n  \
     etcdctl get --prefix '' -w json | quoring import - --leased skip\n  \
     consul kv export | quoring import -")]
 pub(super) struct Import {
@@ -41,9 +44,14 @@ pub(super) struct Import {
     /// The table to write to [default: the table that the input names, or the flat keys]
     #[arg(long)]
     table: Option<String>,
-    /// CSV: the column that names the rows [default: the first]
+    /// Records: the column that names the rows; the values of several, as in a,b, are joined with /
+    /// [default: the first]
     #[arg(long, value_name = "NAME")]
-    row_column: Option<String>,
+    row_column: Vec<String>,
+    /// Records: the column that says when a row expires: seconds, a TTL such as 30m, or a time (Unix or RFC
+    /// 3339)
+    #[arg(long, value_name = "NAME")]
+    ttl_column: Option<String>,
     /// CSV: the character between fields, or the word tab [default: detected from the header]
     #[arg(long, value_name = "CHARACTER", value_parser = delimiter)]
     delimiter: Option<u8>,
@@ -80,13 +88,25 @@ fn leased(text: &str) -> Result<Leased, String> {
 
 impl Import {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let Self { file: path, format, table, row_column, delimiter, leased, mut checkpoint, .. } = self;
-        let input = Input { format, table, row_column, delimiter, leased };
+        let Self {
+            file: path, format, table, row_column, ttl_column, delimiter, leased, mut checkpoint, ..
+        } = self;
+        let input = Reader {
+            format,
+            delimiter,
+            leased,
+            options: Options { table, row_columns: row_column, ttl_column },
+        };
+        let options = unpacking::options(&input, checkpoint.as_deref(), self.dry_run);
         let is_stdin = path == Path::new("-");
         let name = if is_stdin { Path::new("stdin") } else { &path };
+        let failed_with = |error: Error, advice: &str| match unpacking::advice(&error, &path, &options) {
+            Some(why) => Failure::Failed(printable::line(&format!("{}: {why}", name.display())).into_owned()),
+            None => failure(name, error, advice),
+        };
         let failed = |error: Error| match error {
             Error::Checkpoint(..) => failure(name, error, "; name another file with --checkpoint"),
-            error => failure(name, error, ""),
+            error => failed_with(error, ""),
         };
         let file = if is_stdin {
             rustix::io::dup(io::stdin()).map(File::from).map_err(Into::into)
@@ -105,9 +125,8 @@ impl Import {
             && path.is_file()
             && let Ok(path) = path.canonicalize()
         {
-            total = Some(
-                check(&input, &mut file).map_err(|error| failure(name, error, "; nothing was imported"))?,
-            );
+            total =
+                Some(check(&input, &mut file).map_err(|error| failed_with(error, "; nothing was imported"))?);
             file.rewind().map_err(|error| failed(error.into()))?;
             checkpoint
                 .get_or_insert_with(|| [path.as_os_str(), "checkpoint".as_ref()].join(".".as_ref()).into());
@@ -115,14 +134,24 @@ impl Import {
         let mut import =
             runtime.block_on(import_export::Import::begin(target, checkpoint.as_deref())).map_err(failed)?;
         let progress = Progress::new("importing", import.done(), total);
-        let read = input.read(&mut file, &mut |place, cell| {
-            runtime.block_on(import.push(place, cell)).map(|()| progress.set(import.done()))
-        });
-        read.map_err(|error| match error {
-            Error::Invalid(..) => {
-                failure(name, error, &format!("; imported so far: {}", cells(import.done())))
+        let mut push =
+            |place, cell| runtime.block_on(import.push(place, cell)).map(|()| progress.set(import.done()));
+        // The check of a file has given the warnings.
+        let read = input.read(&mut file, &mut push, &mut |why| {
+            if total.is_none() {
+                progress.warn(&why)
             }
-            error => failed(error),
+        });
+        read.and_then(|()| runtime.block_on(import.flush())).map_err(|error| {
+            match (&error, import.refused_column()) {
+                (Error::Refused(..), Some(column)) => {
+                    failed_with(error, &format!(" (its column is '{column}')"))
+                }
+                (Error::Invalid(..) | Error::Io(_), _) => {
+                    failed_with(error, &format!("; imported so far: {}", cells(import.done())))
+                }
+                _ => failed(error),
+            }
         })?;
         let imported = runtime.block_on(import.finish()).map_err(failed)?;
         drop(progress);
@@ -133,13 +162,14 @@ impl Import {
 }
 
 /// Reads an input to its end, and returns the number of its cells.
-fn check(input: &Input, source: &mut dyn Read) -> Result<u64, Error> {
+fn check(input: &Reader, source: &mut dyn Read) -> Result<u64, Error> {
     let (progress, mut count) = (Progress::new("checking", 0, None), 0);
-    input.read(source, &mut |_, _| {
+    let mut add = |_, _| {
         count += 1;
         progress.set(count);
         Ok(())
-    })?;
+    };
+    input.read(source, &mut add, &mut |why| progress.warn(&why))?;
     Ok(count)
 }
 

@@ -7,6 +7,7 @@ use std::{
 };
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use quoring_api::text::printable;
 
 use crate::cli::restore::inspect;
 
@@ -32,6 +33,10 @@ impl Progress {
         bar.set_position(done);
         bar.reset_eta();
         Self { bar, last_line: Cell::default() }
+    }
+
+    pub(super) fn warn(&self, why: &str) {
+        self.bar.suspend(|| note(&format!("warning: {}", printable::line(why))));
     }
 
     pub(super) fn set(&self, done: u64) {

@@ -9,13 +9,13 @@ use quoring_api::{
     limits::{MAX_CONTENT_TYPE_BYTES, MAX_TTL_MS},
     units,
 };
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 /// Where a cell stands in its input. Both numbers count from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Place {
     pub(super) line: u64,
-    /// The number of the key in a dump, which may be a single line.
+    /// The number of the entry in an array, which may be a single line.
     pub(super) entry: Option<u64>,
 }
 
@@ -94,9 +94,8 @@ impl Cell {
     }
 }
 
-/// A line of ndjson. A misspelt member is an error, as it might have been a TTL.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, expecting = "one JSON object on each line")]
+/// A line of ndjson.
+#[derive(Default, Serialize)]
 pub(super) struct Line {
     #[serde(skip_serializing)]
     pub(super) key: Option<String>,

@@ -72,6 +72,7 @@ pub struct Import {
     batch_bytes: usize,
     /// The most bytes of a batch: fewer, once a proxy has refused one for its size.
     most_bytes: usize,
+    refused_column: Option<String>,
 }
 
 impl Import {
@@ -95,12 +96,18 @@ impl Import {
             batch,
             batch_bytes: 0,
             most_bytes: IMPORT_BATCH_BYTES,
+            refused_column: None,
         })
     }
 
     /// Returns the number of cells that are done, with those of earlier runs.
     pub fn done(&self) -> u64 {
         self.done.cells.max(self.earlier.cells)
+    }
+
+    /// Returns the column of the cell that the cluster has refused. A record has many cells on its line.
+    pub(crate) fn refused_column(&self) -> Option<&str> {
+        self.refused_column.as_deref()
     }
 
     /// Takes the next cell. A resumed import needs the input from its start, too.
@@ -125,7 +132,7 @@ impl Import {
     }
 
     /// Writes the batch. If the cluster refuses it, it is halved until the cell at fault is found.
-    async fn flush(&mut self) -> Result<(), Error> {
+    pub(crate) async fn flush(&mut self) -> Result<(), Error> {
         if let Some(checkpoint) = &self.checkpoint
             && self.done.cells <= self.earlier.cells
             && self.done != self.earlier
@@ -162,7 +169,8 @@ impl Import {
                 Err(TargetError::Refused(why))
                     if why.status().is_some_and(|status| status != 401) || why.is_too_large() =>
                 {
-                    if let [(place, _)] = part {
+                    if let [(place, cell)] = part {
+                        self.refused_column = Some(cell.column.clone());
                         return Err(Error::Refused(*place, why));
                     }
                     let (first, second) = part.split_at(part.len() / 2);

@@ -13,6 +13,7 @@ pub(crate) mod fuzz;
 mod import;
 mod input;
 
+pub(crate) use self::input::{Options, Packed, Reader};
 pub use self::{
     cell::{Cell, Expiry, Place},
     error::Error,

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::{
     faults::verify::until_says,
     harness::{
-        Cluster, Fate, HEAL, Output, Proxy, Spec, decided, eventually, quoring, quoring_with_stdin,
+        Cluster, Fate, HEAL, Output, Proxy, QUORING, Spec, decided, eventually, quoring, quoring_with_stdin,
         spawn_quoring,
     },
 };
@@ -194,4 +194,75 @@ async fn a_late_repeat_brings_no_expired_cell_back() {
         write("restore backup --table t --into copy", "copy"),
         expire
     );
+}
+
+#[tokio::test]
+async fn a_compressed_array_of_records_resumes_and_warns_once() {
+    let cluster = Cluster::start("transfer-records", Spec::one()).await;
+    let (dir, node) = (cluster.dir.path(), cluster.any());
+    let records: Value =
+        (0..700).map(|id| json!({ "id": id, "tags": ["a"], "name": "Zoë", "ttl": 60 })).collect();
+    fs::write(dir.join("in"), zstd::encode_all(records.to_string().as_bytes(), 1).unwrap()).unwrap();
+    let command =
+        |server: &str| format!("import in --table t --row-column id --timeout 5m --server {server}");
+
+    let proxy = holding(node.port, "POST /batch").await;
+    let mut import = spawn_quoring(dir, &words(&command(&proxy.url)));
+    proxy.until_holding().await;
+    import.kill().await.unwrap();
+    let resumed = run(dir, &command(&format!("localhost:{}", node.port))).await.exits(0);
+    assert_eq!(resumed.stdout, "imported 100 cells\n");
+    assert_eq!(resumed.stderr.matches("use --ttl-column ttl").count(), 1, "{resumed:?}");
+    let tags = node.get("/data/t/699/tags").await.is(200);
+    assert!(tags.json() == json!(["a"]) && tags.header("content-type") == Some("application/json"));
+}
+
+#[tokio::test]
+async fn the_lines_of_the_guide_and_the_advice_for_an_archive_work_when_pasted() {
+    let cluster = Cluster::start("transfer-pasted", Spec::one()).await;
+    let (dir, node) = (cluster.dir.path(), cluster.any());
+    let server = format!("localhost:{}", node.port);
+    let paste = async |line: &str| {
+        let script = format!("set -o pipefail; quoring() {{ \"$0\" \"$@\"; }}; {line}");
+        let mut bash = tokio::process::Command::new("bash");
+        let ran = bash.args(["-c", &script, QUORING]).current_dir(dir).output().await.unwrap();
+        assert!(ran.status.success(), "{line}: {ran:?}");
+    };
+    let item = json!({ "pk": { "S": "u" }, "sk": { "N": "12345678901234567890" }, "no": { "NULL": true },
+        "more": { "M": { "on": { "L": [{ "BOOL": false }] } } } });
+    let wrangler = json!([
+        { "key": "plain", "value": "a", "metadata": {} },
+        { "key": "coded", "value": "Yg==", "base64": true, "expiration_ttl": 3_600 },
+        { "key": "dated", "value": "c", "expiration": 4_000_000_000_u64 },
+    ]);
+    let riot = json!([
+        { "key": "string", "type": "string", "value": "d", "ttl": -1 },
+        { "key": "hash", "type": "hash", "value": { "e": "1" }, "ttl": 4_000_000_000_000_u64 },
+    ]);
+    for (name, export) in [("dynamodb", json!({ "Item": item })), ("wrangler", wrangler), ("riot", riot)] {
+        fs::write(dir.join(format!("{name}.json")), export.to_string()).unwrap();
+    }
+    for line in
+        include_str!("../../../docs/guide/import-export.md").lines().filter(|line| line.starts_with("jq "))
+    {
+        paste(&format!("{line} --server {server}")).await;
+    }
+    fs::write(dir.join("people.csv"), "name;id\nAnn;7\n").unwrap();
+    paste("tar -czf 'my people' people.csv").await;
+    let refused =
+        quoring(dir, &["import", "my people", "--table=t", "--row-column=id", "--server", &server]).await;
+    paste(refused.exits(1).stderr.split('`').nth(1).unwrap()).await;
+
+    for (path, value, expires) in [
+        ("/data/items/u%2F12345678901234567890/more", r#"{"on":[false]}"#, false),
+        ("/kv/plain", "a", false),
+        ("/kv/coded", "b", true),
+        ("/kv/dated", "c", true),
+        ("/kv/string", "d", false),
+        ("/kv/hash", r#"{"e":"1"}"#, true),
+        ("/data/t/7/name", "Ann", false),
+    ] {
+        let got = node.get(path).await.is(200);
+        assert!(got.body == value.as_bytes() && got.header("quoring-expires").is_some() == expires, "{path}");
+    }
 }

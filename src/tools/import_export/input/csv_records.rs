@@ -7,11 +7,8 @@ use std::{io::BufRead, mem};
 
 use quoring_api::text::{MARK, Unreadable};
 
-use super::record::{MAX_IMPORT_RECORD_BYTES, too_long};
+use super::record::{MAX_IMPORT_RECORD_BYTES, MAX_RECORD_FIELDS, too_long};
 use crate::tools::import_export::error::Error;
-
-/// The most fields of a record.
-const MAX_CSV_FIELDS: usize = 100_000;
 
 /// A record, and the line on which it begins.
 pub(super) struct Record {
@@ -97,10 +94,10 @@ pub(super) fn records(
                 state = State::Quoted;
             }
             _ if is_break || byte == delimiter => {
-                if record.fields.len() == MAX_CSV_FIELDS {
+                if record.fields.len() == MAX_RECORD_FIELDS {
                     return Err(Error::at_line(
                         record.line,
-                        format!("a row has more than {MAX_CSV_FIELDS} fields"),
+                        format!("a row has more than {MAX_RECORD_FIELDS} fields"),
                     ));
                 }
                 field.has_space_after |= !field.is_quoted && matches!(text.last(), Some(b' ' | b'\t'));

@@ -1,4 +1,4 @@
-//! Reads the dumps of etcd and Consul. Each is one JSON document, of which one entry is in memory at a time.
+//! Reads the dumps of etcd and Consul. One entry is in memory at a time.
 
 use std::{
     cell::Cell as Shared,
@@ -46,7 +46,7 @@ struct EtcdEntry {
 struct ConsulEntry {
     key: String,
     value: String,
-    /// Required, so that another array of keys and values is not decoded as Base64.
+    /// Required, so that other keys and values are not decoded as Base64.
     flags: Scalar<u64>,
 }
 
@@ -113,16 +113,15 @@ fn etcd_cells(source: &mut dyn Read, leased: Option<Leased>, sink: Sink<'_>) -> 
     })
 }
 
-pub(super) fn consul(source: &mut dyn Read, sink: Sink<'_>) -> Result<(), Error> {
-    let expected =
-        "the output of consul kv export; for a JSON array of cells, write one on each line with jq -c '.[]'";
-    read(source, expected, sink, &|ConsulEntry { key, value, flags: Scalar(flags) }| {
-        let mut cells = vec![Cell::flat(key.clone(), decode("value", &value)?)];
-        cells.extend(
-            (flags != 0).then(|| Cell { column: "flags".into(), ..Cell::flat(key, flags.to_string()) }),
-        );
-        Ok(cells)
-    })
+/// Returns the cells of an entry of Consul's dump.
+pub(super) fn consul(entry: &[u8]) -> Result<Vec<Cell>, String> {
+    let explain =
+        |why| format!("{why} (read as the output of consul kv export; for records, use --format json)");
+    let ConsulEntry { key, value, flags: Scalar(flags) } =
+        serde_json::from_slice(entry).map_err(|error| explain(JsonError::from(error).to_string()))?;
+    let mut cells = vec![Cell::flat(key.clone(), decode("value", &value).map_err(explain)?)];
+    cells.extend((flags != 0).then(|| Cell { column: "flags".into(), ..Cell::flat(key, flags.to_string()) }));
+    Ok(cells)
 }
 
 /// Returns the cells of an entry.
@@ -168,7 +167,7 @@ impl Read for Metered<'_> {
     }
 }
 
-/// Visits an array of entries, or etcd's object around it, and counts the entries.
+/// Visits etcd's object and the array in it, and counts the entries.
 struct Dump<'a, E> {
     meter: &'a Meter,
     convert: Convert<'a, E>,

@@ -10,6 +10,9 @@ use crate::tools::import_export::{
 /// The longest line, entry or row of an input, bytes. JSON takes up to six for a byte of a value.
 pub(super) const MAX_IMPORT_RECORD_BYTES: usize = 200 << 20;
 
+/// The most fields of a record.
+pub(super) const MAX_RECORD_FIELDS: usize = 100_000;
+
 const _: () = assert!(MAX_IMPORT_RECORD_BYTES as u64 > 6 * Settings::MAX_VALUE_BYTES);
 
 /// The most of a parser's message that is shown, characters. It may quote a whole value.
@@ -20,6 +23,31 @@ const INVALID_UNICODE: &str = "invalid unicode code point";
 
 /// Takes the cells of an input.
 pub(super) type Sink<'a> = &'a mut dyn FnMut(Place, Cell) -> Result<(), Error>;
+
+/// Takes the warnings about an input.
+pub(super) type Warn<'a> = &'a mut dyn FnMut(String);
+
+/// How records become rows.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Options {
+    /// The table for all cells.
+    pub(crate) table: Option<String>,
+    /// The columns that name a row; by default the first.
+    pub(crate) row_columns: Vec<String>,
+    /// The column that says when a row expires.
+    pub(crate) ttl_column: Option<String>,
+}
+
+impl Options {
+    /// Returns the columns that name a row. `a,b` means two, unless one of `names` has that comma.
+    pub(super) fn row_columns_among(&self, names: &[&str]) -> Vec<&str> {
+        let parts = self.row_columns.iter().map(|wanted| match names.contains(&&**wanted) {
+            true => vec![&**wanted],
+            false => wanted.split(',').map(str::trim).collect(),
+        });
+        parts.flatten().collect()
+    }
+}
 
 pub(super) fn too_long() -> String {
     format!("a record is longer than {} MiB; is --format right?", MAX_IMPORT_RECORD_BYTES >> 20)

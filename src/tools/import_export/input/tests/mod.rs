@@ -1,5 +1,7 @@
 //! Inputs of each format, good and bad. `etcd.json` and `consul.json` are dumps of real servers.
 
+mod records;
+
 use super::*;
 
 const ETCD: &[u8] = include_bytes!("etcd.json");
@@ -99,7 +101,6 @@ fn errors_name_the_line() {
         (b"Title,,\na,b,c", "line 1: the first line must"),
         (b"a\0,\0b\0", "line 1: this is UTF-16 without"),
         (b"{\"key\":\"a\",\"value\":\"Zo\xeb\"}", "line 1: this is not UTF-8, but perhaps Windows-1252"),
-        (b"{\n  \"key\": \"a\",\n  \"value\": \"1\"\n}", "line 1: the object goes on in the next line"),
         (b"# exported 2024-03-04, by Ann\nid,size\nu1,7", "line 1: this looks like a title or a comment"),
         (b"Customers, Europe\nemail,city\na@b,Rome", "line 1: this looks like a title"),
         (b"Report,2024-03-04\nemail,city\na@b,Rome", "line 1: this looks like a title"),
@@ -109,7 +110,7 @@ fn errors_name_the_line() {
         (b"#exported,by Ann\nemail,city\na,Rome", "line 1: this looks like a title"),
         (b"id,name\n\"u1\",\t\"Ann\"", "line 2: a space stands outside the quotes"),
         (b"id,name\nu1,Ann\nu\x002\x00,\x00", "line 3: UTF-16 follows UTF-8"),
-        (b"{\"key\":\"a\",\"value\":\"\"}\xef\xbb\xbf{}", "line 1: a byte order mark shows"),
+        (b"{\"key\":\"a\",\"value\":\"\"}\xef\xbb\xbf{}", "line 1: specify either"),
         (br#"{"key":"a","value":"1","expires_at":"30-01-31T12:00:00Z"}"#, "line 1: 'expires_at' must"),
         (b"id,name,\n1,a,\nid,name\n2,b", "line 3: the header is repeated"),
         (b"id,size\nu1,7\n# the end, by Ann", "line 3: this looks like a comment"),
@@ -126,7 +127,7 @@ fn errors_name_the_line() {
             b"{\"key\":\"a\",\"value\":\"\"}\n{\"table\":\"u\",\"row\":\"r\",\"column\":\"c\",\"value\":\"\"}",
             "line 2: --table would mix",
         ),
-        (b"[\n{\"key\":\"a\",\"value\":\"text\"}]", "line 2, entry 1: missing field `flags`"),
+        (b"[{\"key\":\"a\",\"flags\":0,\"value\":\"\"},\n{\"key\":\"a\",\"value\":\"text\"}]", "line 2, entry 2: missing field `flags`"),
         (br#"{"header":{},"kvs":[{"key":"/w=="}]}"#, "line 1, entry 1: the key /w=="),
         (br#"{"header":{},"kvs":[],"more":true}"#, "line 1: etcd has more keys"),
         (br#"{"header":{},"count":5}"#, "line 1: the keys are counted, and not listed"),
@@ -215,8 +216,7 @@ fn empty_values_of_etcd_need_a_value_beside_them_or_a_named_format() {
 }
 
 #[test]
-fn an_array_of_cells_and_a_row_of_countless_fields_are_named() {
-    assert!(read(&Input::default(), br#"[{"key":"a","value":"1"}]"#).unwrap_err().contains("array of cells"));
+fn a_row_of_countless_fields_is_named() {
     assert!(read(&into_table(), &[b','; 200_000]).unwrap_err().contains("more than 100000 fields"));
 }
 
