@@ -83,6 +83,9 @@ impl Replacement<'_> {
                 "the keyspace lacks its automatic compaction; set it with quoring keyspace update: {why}"
             ));
         }
+        if !is_own && attempt.keeps_revisions {
+            warn_of_raised_source();
+        }
         print_line(&format!("restored {plan}"))
     }
 
@@ -121,6 +124,16 @@ pub(super) fn warn_of_losses(attempt: &Attempt, name: &str, large_keys: &LargeKe
             key.escape_ascii()
         ));
     }
+}
+
+/// A restore elsewhere steps over the revisions that writes can have taken since the backup. It cannot ask
+/// its source whether an operator has raised the revision by more than that.
+pub(super) fn warn_of_raised_source() {
+    warn(
+        "if an import, restore, recovery or --min-revision has raised a keyspace since this backup, its clients \
+         know higher revisions than the restored keyspace has; restart them, or pass the highest one to `quoring \
+         keyspace update NAME --min-revision`",
+    );
 }
 
 /// Empties the keyspace. A request without an answer may still be applied when its shard returns.

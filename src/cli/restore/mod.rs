@@ -214,6 +214,8 @@ async fn check_keyspaces(keyspaces: &Keyspaces, target: &Target) -> Result<(), r
         for name in keyspaces.request_limits.keys() {
             warn(&format!("below cluster version 14, the keyspace {name:?} loses its --max-request"));
         }
+    } else {
+        keyspace::warn_of_raised_source();
     }
     Ok(())
 }

@@ -109,7 +109,8 @@ async fn an_import_names_what_it_cannot_keep_and_a_keyspace_can_allow_large_requ
     assert!(!warnings.contains("large"), "{warnings}");
 
     run(&format!("backup create {}/backup", cluster.dir.path().display())).await.exits(0);
-    run("restore backup --keyspace default --into copy").await.exits(0);
+    let warnings = run("restore backup --keyspace default --into copy").await.exits(0).stderr;
+    assert!(warnings.contains("--min-revision"), "{warnings}");
     let warnings = run("restore backup --keyspace new --dry-run").await.exits(0).stderr;
     assert!(warnings.contains("\"large\""), "{warnings}");
     let all = node.get("/cluster/keyspaces").await.is(200).json();
