@@ -183,8 +183,8 @@ export interface Selection extends Bounds, Page {
 
 export interface TransactOptions extends CallOptions {
   /**
-   * The time for all runs. A request that has begun gets at least 2 s. By default the client's `timeout` applies, and
-   * does not count the wait behind other functions that get through.
+   * The time for all runs, without the wait for a connection while the cluster serves. A request that has begun gets at
+   * least 2 s. By default the client's `timeout` applies, which does not count the wait behind rivals that get through.
    */
   timeout?: Duration;
 }
@@ -478,6 +478,7 @@ export interface Client {
   /**
    * Runs `work` as one transaction, and again whenever what it has read has changed. Its result or its error reaches
    * the caller only if all its reads have held at one instant. Throws `Conflict` if conflicts last until the timeout.
+   * In Node, it also does so once `work` has spoiled three runs by writing what it has read outside of `tx`.
    */
   transact<T>(work: (tx: Transaction) => T | Promise<T>, options?: TransactOptions): Promise<T>;
   /**

@@ -3,6 +3,7 @@
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
+import { Call } from "../../clients/js/src/calls.js";
 import { moment, shared } from "../../clients/js/src/flights.js";
 import { connect, ops } from "../../clients/js/src/node/index.js";
 import { startNode } from "../../clients/js/src/node/testing.js";
@@ -10,7 +11,7 @@ import { lastPosition, position } from "../../clients/js/src/positions.js";
 import { Range } from "../../clients/js/src/ranges.js";
 import { Rivalry } from "../../clients/js/src/rivalry.js";
 import { now } from "../../clients/js/src/time.js";
-import { Turn } from "../../clients/js/src/turns.js";
+import { Lines, Turn } from "../../clients/js/src/turns.js";
 
 const binary = process.env.CLIENTS_QUORING;
 const { url, db, stop } = await startNode({ binary });
@@ -66,31 +67,85 @@ test("the next in line shares the read of a new call", async () => {
   assert.ok(sent.filter(({ method }) => method === "GET").length < runs - 20);
 });
 
-test("crossed inner calls wait for no standstill", async () => {
-  const client = {};
-  const [onA, onB] = [new Turn(client), new Turn(client)];
-  assert.ok(onA.ask(["a"], Infinity) && onB.ask(["b"], Infinity));
-  const inner = (outer, key) => outer.run(() => db.get(key).then(() => new Turn(client).ask([key], Infinity)));
-  assert.deepEqual([await inner(onA, "b"), await inner(onB, "a")], [false, true]);
+/** Returns a call's place in some lines, whose turn never runs out. */
+function turnIn(lines, context, outer) {
+  const call = new Call(3_600_000, true, outer);
+  context.after(() => call.end());
+  return Object.assign(new Turn(lines, call), { call });
+}
+
+const ask = (turn, ...keys) => turn.ask(keys, keys);
+
+test("crossed inner calls wait for no standstill", (context) => {
+  const lines = new Lines();
+  const [onA, onB] = [turnIn(lines, context), turnIn(lines, context)];
+  assert.ok(ask(onA, "a") && ask(onB, "b"));
+  const inner = (outer, key) => ask(turnIn(lines, context, outer.call), key);
+  assert.deepEqual([inner(onA, "b"), inner(onB, "a")], [false, true]);
 });
 
-test("a young call that is aborted lets no further one pass", () => {
-  const client = {};
-  const [old, young, late] = [new Turn(client), new Turn(client), new Turn(client)];
-  const ask = (turn) => turn.ask(["a"], Infinity);
-  assert.deepEqual([young, old, late].map(ask), [true, false, false]);
-  young.end(false);
-  assert.deepEqual([late, old].map(ask), [false, true]);
+test("a call that waits for one key holds no other, and the youngest follows one that fails", (context) => {
+  const lines = new Lines();
+  const [first, both, onB, last] = Array.from({ length: 4 }, () => turnIn(lines, context));
+  assert.deepEqual([ask(first, "a"), ask(both, "a", "b"), ask(onB, "b"), ask(last, "a")], [true, false, true, false]);
+  first.end(false);
+  assert.ok(last.isHeld);
+  for (const turn of [last, onB, both]) turn.end(true);
+  assert.equal(lines.byKey.size, 0);
 });
 
-test("a slow run has a short backoff", async () => {
-  const pauses = [];
-  const connection = { pauseUntil: async (at) => pauses.push(at - now()) };
-  const rivalry = Object.assign(new Rivalry({ connection, deadline: Infinity }, true), { began: now() - 500_000 });
-  const run = { reads: { changedBy: () => [] }, written: ["a"] };
-  for (let loss = 0; loss < 20; loss++) await rivalry.afterConflict({}, run);
+test("a slow run has a short backoff", async (context) => {
+  const [pauses, call] = [[], new Call(Infinity, true)];
+  context.after(() => call.end());
+  call.spent = () => 500_000;
+  const connection = { lines: new Lines(), pauseUntil: async (at) => pauses.push(at - now()) };
+  const rivalry = new Rivalry({ connection }, call);
+  const run = { reads: { changedBy: () => [], conditions: () => [] }, written: [["t", "a"]] };
+  for (let loss = 0; loss < 20; loss++) await rivalry.afterConflict(run);
   const longest = Math.max(...pauses);
   assert.ok(longest > 0 && longest <= 1000, `${longest} ms`);
+});
+
+test("old functions finish first, with their plain calls and in a session", async () => {
+  const client = connect(url, { maxConnections: 1 });
+  for (const view of [client, client.session()]) {
+    let [open, most] = [0, 0];
+    async function work(tx) {
+      await tx.get("old/a");
+      most = Math.max(most, ++open);
+      await view.get("old/b");
+      await tx.get("old/c");
+      open--;
+    }
+    await Promise.all(Array.from({ length: 20 }, () => view.transact(work)));
+    assert.ok(most < 5, `${most} functions were half done`);
+  }
+});
+
+test("every kind of outside write ends a function by its third run", async () => {
+  const [cell, other] = [["slip", "r", "c"], connect(url)];
+  const slips = [
+    () => other.append(cell, "x"),
+    () => db.session().writeRow("slip", "r", { c: "x" }),
+    () => db.batch(ops.put(cell, "x")),
+    () => db.deleteRow("slip", "r"),
+    () => db.txn(ops.deleteRow("slip", "r")),
+    () => db.deleteRange("r", { table: "slip" }),
+  ];
+  for (const slip of slips) {
+    for (const read of [(tx) => tx.get(cell), (tx) => tx.row("slip", "r")]) {
+      let runs = 0;
+      async function work(tx) {
+        runs++;
+        await db.put(cell, "x");
+        await read(tx);
+        await slip();
+        tx.put("slip", "");
+      }
+      await assert.rejects(db.transact(work), { name: "Conflict", message: /\["slip","r".*outside/ });
+      assert.equal(runs, 3);
+    }
+  }
 });
 
 test("a read that is too old or has failed is not shared", async () => {

@@ -54,6 +54,9 @@ test("pages pass folders and the longest names, in both directions", async () =>
     await db.txn(ops.ifDigest("p/", digest, { reverse, after: "p/b0" }));
   }
   assert.deepEqual(await all(db.keys("p/", { after: "\u{10ffff}".repeat(256) })), []);
+  const within = { after: "p/b/1", delimiter: "/", limit: 1 };
+  assert.deepEqual(await all(db.keys("p/", within)), ["p/b0"]);
+  assert.deepEqual(await all(db.keys("p/", { ...within, reverse: true })), ["p/b/"]);
   assert.deepEqual(await all(db.keys("p/", { after: "p/a", start: "p/y" })), ["p/z"]);
 });
 

@@ -15,6 +15,7 @@ declare module "node:async_hooks" {
   export class AsyncLocalStorage<Store> {
     getStore(): Store | undefined;
     run<T>(store: Store, work: () => T): T;
+    disable(): void;
   }
 }
 

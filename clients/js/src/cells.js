@@ -192,7 +192,7 @@ export async function pageOfRow(view, table, row, options) {
   } else {
     const columns = itemsIn(view, options, UNBOUNDED, () => ({
       path: rowPath(table, row),
-      query: { ...view.freshness, limit: MAX_LIMIT },
+      query: { ...view.freshness, limit: MAX_LIMIT, after },
       itemsOf: (part) => inOrder(columnsOf(row, part.columns)),
     }));
     for await (const column of columns) page.push(column);

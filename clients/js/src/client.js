@@ -9,7 +9,7 @@ import * as lists from "./lists.js";
 import { acquire, campaign, holding, lockPath } from "./lock.js";
 import { Mirror } from "./mirror.js";
 import { ADD, CONDITIONAL, ops, PUT, UPDATE } from "./ops.js";
-import { following, itemsIn, UNBOUNDED } from "./pages.js";
+import { afterIn, following, itemsIn, UNBOUNDED } from "./pages.js";
 import { Registration } from "./registration.js";
 import { transact } from "./transact.js";
 import { batch, itemsAndOptions, jsonRequest, txn, WRITE } from "./transactions.js";
@@ -272,6 +272,7 @@ export class Client {
   leases(options = {}) {
     return itemsIn(this.#plain, options, UNBOUNDED, () => ({
       path: "/leases",
+      query: { after: afterIn(options) },
       itemsOf: (page) => following(Array.from(page.leases, leaseOf), options, ({ id }) => id),
     }));
   }
@@ -311,7 +312,7 @@ export class Client {
     const listed = (lock) => holderOf(lock.name, lock);
     return itemsIn(this.#plain, options, UNBOUNDED, () => ({
       path: "/locks",
-      query: { prefix: checks.text(prefix, "the prefix") || null },
+      query: { prefix: checks.text(prefix, "the prefix") || null, after: afterIn(options) },
       itemsOf: (page) => following(Array.from(page.locks, listed), options, ({ name }) => name),
     }));
   }

@@ -6,6 +6,7 @@
 // said 412, the first attempt would get that answer, too, and the call would throw `Conflict`.
 
 import { birthIn, ClusterTime, KeptBirths, keyWith, TIME_PATIENCE_MS } from "./births.js";
+import { currentScope } from "./calls.js";
 import * as checks from "./checks.js";
 import { QuoringError, Unavailable } from "./errors.js";
 import * as failures from "./failures.js";
@@ -16,6 +17,7 @@ import { Exchange, Node, PROBE_DELAY_MS, parseUrl, parseUrls } from "./nodes.js"
 import { randomKey, SLOT_HEADER, Slots } from "./slots.js";
 import { Notifier, now } from "./time.js";
 import { Token } from "./token.js";
+import { Lines } from "./turns.js";
 import { decode, parse } from "./values.js";
 
 /** @typedef {import("./failures.js").Answer} Answer */
@@ -28,6 +30,7 @@ import { decode, parse } from "./values.js";
  * @property {Uint8Array} [body]
  * @property {Record<string, string>} [headers]
  * @property {AbortSignal} [signal]
+ * @property {import("./calls.js").Scope} [scope] By default, that of the function that makes the request.
  * @property {boolean} [isWrite] Whether the caller must learn that the request may have been applied.
  * @property {string} [key] The idempotency key, without which a write is not repeated.
  * @property {boolean} [hasOwnKey] Whether the client has made up the key.
@@ -122,6 +125,7 @@ export class Connection {
   /** @type {Map<string, import("./lock.js").HeldLock>} The locks whose functions run, by name. */
   locks = new Map();
   slots = new Slots();
+  lines = new Lines();
   #time = new ClusterTime();
   #births = new KeptBirths();
   #closing = new Notifier();
@@ -130,7 +134,6 @@ export class Connection {
   /** @type {string[]} */
   #doubted = [];
   #token;
-  #seeds;
   #send;
   #discoveryAt;
   #discoveredAt;
@@ -144,7 +147,7 @@ export class Connection {
    */
   constructor(servers, options) {
     const { token, timeout = "15s", heartbeat = "2s", discover = false, ...rest } = checks.options(options, OPTIONS);
-    this.#seeds = parseUrls(servers);
+    this.seeds = parseUrls(servers);
     this.#send = checks.callback(rest.fetch ?? globalFetch, "fetch");
     this.#discoveryAt = checks.flag(discover, "discover") ? 0 : Infinity;
     this.#discoveredAt = this.#discoveryAt;
@@ -156,7 +159,7 @@ export class Connection {
     this.heartbeatMs = checks.milliseconds(heartbeat, "heartbeat", 1000, 300_000);
     this.maxValue = Number(checks.integer(rest.maxValue ?? 8 << 20, "maxValue", 0n, 32n << 20n));
     this.#onWarning = checks.callback(rest.onWarning ?? warn, "onWarning");
-    this.nodes = this.#seeds.map((url) => new Node(url, this.#send));
+    this.nodes = this.seeds.map((url) => new Node(url, this.#send));
     this.current = this.nodes[0];
     const { straightToLeaders = false } = rest;
     if (checks.flag(straightToLeaders, "straightToLeaders")) {
@@ -231,7 +234,7 @@ export class Connection {
   /** @type {(request: Request) => Promise<Record<string, string>>} */
   async headersOf({ path, key, birth, hasRandomKey, headers: own, signal }) {
     /** @type {Record<string, string>} */
-    const headers = { ...own, Prefer: hasRandomKey ? "handling=strict, random-key" : "handling=strict" };
+    const headers = { Prefer: hasRandomKey ? "handling=strict, random-key" : "handling=strict", ...own };
     const authorization = await this.#token.header(signal);
     if (authorization) headers.Authorization = authorization;
     if (key) headers["Idempotency-Key"] = key;
@@ -305,10 +308,11 @@ export class Connection {
    * @type {(request: Request) => Promise<Answer>}
    */
   async send(request) {
-    const { lane = "call", waitsSince = 0, waitsUntil = 0, pollMs = 0, signal } = request;
+    const { lane = "call", waitsSince = 0, waitsUntil = 0, pollMs = 0, signal, scope = currentScope() } = request;
     let began = now();
     const gate = this.#lanes[lane];
-    const ticket = { since: lane === "wait" ? waitsSince : began };
+    const ticket = { since: lane === "wait" ? waitsSince : began, call: lane === "call" ? scope?.call : undefined };
+    if (scope && request.isWrite) for (const run of scope.runs) run.note(request, this.seeds, scope.isTransaction);
     try {
       if (!gate.tryEnter(ticket)) {
         // A wait without a connection polls instead, at growing distances, so that no wait starves another.
@@ -323,6 +327,9 @@ export class Connection {
       return answer;
     } catch (thrown) {
       if (thrown instanceof Failure && thrown.remedy === "none") gate.servedAt = now();
+      if (scope && thrown instanceof Failure && !thrown.error.mayHaveBeenApplied) {
+        for (const run of scope.runs) run.spoilers.delete(request);
+      }
       throw thrown;
     } finally {
       gate.leave(ticket);
@@ -502,12 +509,12 @@ export class Connection {
       if (thrown instanceof Failure && thrown.remedy !== "none") this.#discoveryAt = began + failures.SILENT_PAUSE_MS;
       this.warn(`cannot learn the other nodes from ${node.url}: ${thrown instanceof Failure ? thrown.error : thrown}`);
     }
-    if (!this.#seeds.includes(node.url)) this.#askSeeds();
+    if (!this.seeds.includes(node.url)) this.#askSeeds();
   }
 
   /** Asks the given addresses which cluster they lead to. They may be down, so no call waits for this. */
   async #askSeeds() {
-    for (const node of this.nodes.slice(0, this.#seeds.length)) {
+    for (const node of this.nodes.slice(0, this.seeds.length)) {
       try {
         return await this.#learn(node, Infinity);
       } catch {
@@ -527,15 +534,15 @@ export class Connection {
     const answer = await this.#attempt(node, { method: "GET", path: "/nodes" }, deadline, DISCOVERY_TIMEOUT_MS);
     const [found, cluster] = [this.urlsIn(answer), jsonOf(answer).cluster ?? this.#cluster];
     if (cluster !== this.#cluster) {
-      if (!this.#seeds.includes(node.url)) return;
+      if (!this.seeds.includes(node.url)) return;
       this.#cluster = cluster;
-      for (const discovered of this.nodes.splice(this.#seeds.length)) {
+      for (const discovered of this.nodes.splice(this.seeds.length)) {
         discovered.isLeft = true;
         discovered.abort("the client has left its cluster");
       }
     }
     // The first addresses stay, because a client may be unable to reach those that the nodes advertise.
-    const urls = [...new Set([...this.#seeds, ...found])].slice(0, Math.max(MAX_NODES, this.#seeds.length));
+    const urls = [...new Set([...this.seeds, ...found])].slice(0, Math.max(MAX_NODES, this.seeds.length));
     const known = new Map(this.nodes.map((other) => [other.url, other]));
     this.nodes = urls.map((url) => known.get(url) ?? new Node(url, this.#send, cluster));
     if (!this.nodes.includes(this.current)) this.current = this.nodes.includes(node) ? node : this.nodes[0];
@@ -546,7 +553,7 @@ export class Connection {
    * @type {(answer: Answer) => string[]}
    */
   urlsIn(answer) {
-    const scheme = this.#seeds.some((url) => url.startsWith("https:")) ? "https" : "http";
+    const scheme = this.seeds.some((url) => url.startsWith("https:")) ? "https" : "http";
     /** @type {{ addr: string, url?: string }[]} */
     const nodes = jsonOf(answer).nodes;
     return nodes.map(({ addr, url }) => parseUrl(url ?? `${scheme}://${addr}`)).filter((url) => url.startsWith(scheme));

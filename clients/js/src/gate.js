@@ -2,7 +2,27 @@
 
 import { Notifier, now } from "./time.js";
 
-/** @typedef {{ since: number, admitted?: Notifier }} Ticket One caller's claim, with which it must always `leave`. */
+/**
+ * One caller's claim, with which it must always `leave`.
+ * @typedef {object} Ticket
+ * @property {number} since
+ * @property {import("./calls.js").Call} [call] The call of the function on whose behalf the caller waits.
+ * @property {Notifier} [admitted]
+ */
+
+/** @type {<T>(sorted: T[], isAhead: (item: T) => boolean) => number} Returns the number of items that are ahead. */
+export function placeIn(sorted, isAhead) {
+  let [low, high] = [0, sorted.length];
+  while (low < high) {
+    const middle = (low + high) >> 1;
+    if (isAhead(sorted[middle])) low = middle + 1;
+    else high = middle;
+  }
+  return low;
+}
+
+/** @param {Ticket} ticket Otherwise each function of a burst would get one request further before the first ends. */
+const ageOf = ({ since, call }) => call?.age ?? since;
 
 export class Gate {
   /** When the cluster has last served a caller inside. */
@@ -24,8 +44,7 @@ export class Gate {
       this.#inside.add(ticket);
       return true;
     }
-    let at = this.#queue.length;
-    while (at > 0 && this.#queue[at - 1].since > ticket.since) at--;
+    const at = placeIn(this.#queue, (other) => ageOf(other) <= ageOf(ticket));
     this.#queue.splice(at, 0, ticket);
     return false;
   }
@@ -45,12 +64,17 @@ export class Gate {
    * @type {(ticket: Ticket, ms: number, signal?: AbortSignal, until?: number) => Promise<number | null>}
    */
   async waitWhileServed(ticket, ms, signal, until = Infinity) {
-    for (;;) {
-      const began = Math.max(ticket.since, this.servedAt);
-      const leftMs = Math.min(began + ms, until) - now();
-      if (leftMs <= 0 || signal?.aborted) return null;
-      if (this.#inside.has(ticket)) return began;
-      await this.wait(ticket, leftMs, signal);
+    const endWait = ticket.call?.waiting(this);
+    try {
+      for (;;) {
+        const began = Math.max(ticket.since, this.servedAt);
+        const leftMs = Math.min(began + ms, until) - now();
+        if (leftMs <= 0 || signal?.aborted) return null;
+        if (this.#inside.has(ticket)) return began;
+        await this.wait(ticket, leftMs, signal);
+      }
+    } finally {
+      endWait?.();
     }
   }
 

@@ -5,6 +5,7 @@
 // answer. Requests prompt the questions, because a timer would keep Node running.
 
 import { Failure } from "./failures.js";
+import { placeIn } from "./gate.js";
 import { lastPosition } from "./positions.js";
 import { now } from "./time.js";
 import { decode } from "./values.js";
@@ -41,13 +42,8 @@ function claimIn({ body }) {
 
 /** @type {(claim: Claim, place: bigint) => boolean} */
 function covers({ arcs }, place) {
-  let [low, high] = [0, arcs.length];
-  while (low < high) {
-    const middle = (low + high) >> 1;
-    if (arcs[middle].start <= place) low = middle + 1;
-    else high = middle;
-  }
-  return low > 0 && place < arcs[low - 1].end;
+  const begun = placeIn(arcs, ({ start }) => start <= place);
+  return begun > 0 && place < arcs[begun - 1].end;
 }
 
 /**

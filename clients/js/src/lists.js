@@ -5,7 +5,7 @@ import * as checks from "./checks.js";
 import { jsonOf } from "./connection.js";
 import { QuoringError } from "./errors.js";
 import { unknown } from "./failures.js";
-import { following, itemsIn, UNBOUNDED } from "./pages.js";
+import { afterIn, following, itemsIn, UNBOUNDED } from "./pages.js";
 import { BOUNDS, boundsOf, SELECTION } from "./ranges.js";
 import { columnsOf, compareNames, Entry } from "./values.js";
 
@@ -81,7 +81,7 @@ export function rows(view, table, prefix, options) {
 export function tables(view, options) {
   return itemsIn(view, options, UNBOUNDED, () => ({
     path: "/data",
-    query: view.freshness,
+    query: { ...view.freshness, after: afterIn(options) },
     itemsOf: (page) => following(page.tables, options, (/** @type {string} */ name) => name),
   }));
 }

@@ -1,7 +1,7 @@
 // The options `limit` and `after`, which all lists share.
 //
-// An older node does not know the parameter `after`, so a list narrows its bounds instead. Where a route has no bounds,
-// the client skips the earlier names itself.
+// An older node does not know the parameter `after`, so a list narrows its bounds instead. A route without bounds gets
+// that parameter, and the client skips the earlier names that an older node sends nevertheless.
 
 import * as checks from "./checks.js";
 import { compareNames, encode } from "./values.js";
@@ -43,7 +43,8 @@ function firstNameFrom(bound) {
 }
 
 /**
- * Narrows a range to what follows a name in the direction of its list. A folder is passed as a whole.
+ * Narrows a range to what follows a name in the direction of its list. A folder is one item, which sorts by its own
+ * name, so it is listed whole or not at all.
  * @template {Bounds} T
  * @param {T} bounds
  * @param {import("../types.js").Page & { reverse?: boolean, delimiter?: string }} options
@@ -52,9 +53,13 @@ function firstNameFrom(bound) {
 export function narrowed(bounds, options) {
   const [{ prefix, from = "", to }, { reverse = false, delimiter }, after] = [bounds, options, afterIn(options)];
   if (after === undefined) return bounds;
-  if (checks.flag(reverse, "reverse")) return to && compareNames(to, after) < 0 ? bounds : { ...bounds, to: after };
   const cut = delimiter && after.startsWith(prefix) ? after.indexOf(delimiter, prefix.length) : -1;
-  const first = firstNameFrom(cut < 0 ? `${after}\0` : afterPrefix(after.slice(0, cut) + delimiter));
+  const folder = cut < 0 ? undefined : after.slice(0, cut) + delimiter;
+  const first = firstNameFrom(folder ? afterPrefix(folder) : `${after}\0`);
+  if (checks.flag(reverse, "reverse")) {
+    const end = folder && folder !== after ? first : after;
+    return !end || (to && compareNames(to, end) < 0) ? bounds : { ...bounds, to: end };
+  }
   if (first === undefined) return { ...bounds, from: after, to: after };
   return compareNames(from, first) > 0 ? bounds : { ...bounds, from: first };
 }
@@ -73,7 +78,6 @@ export function narrowed(bounds, options) {
  */
 export async function* itemsIn(view, options, known, describe) {
   let [left, skipped] = [limitIn(checks.options(options, known)) ?? Infinity, 0];
-  afterIn(options);
   const { path, query = {}, itemsOf } = describe();
   const limit = () => (left === Infinity ? null : Math.min(left + skipped, PAGE_ITEMS));
   for await (const page of view.pages(path, query, options.signal, limit)) {

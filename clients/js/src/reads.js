@@ -56,6 +56,11 @@ export class Reads {
     return conditionsOn(cells, ranges);
   }
 
+  /** @type {(range: Range) => Cell[]} Returns the cells of a range that the run has found. */
+  presentIn(range) {
+    return [...this.#seen.values()].filter(({ cell, version }) => version && range.has(cell)).map(({ cell }) => cell);
+  }
+
   conditions() {
     return conditionsOn(this.#single, this.#ranges);
   }

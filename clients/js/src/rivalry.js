@@ -1,116 +1,140 @@
 // Decides when a function runs. Rivals in this client take turns, and a backoff separates those in others.
 
 import { Conflict } from "./errors.js";
-import { moment, shared } from "./flights.js";
-import { Condition } from "./ops.js";
+import { shared } from "./flights.js";
+import { ops } from "./ops.js";
+import { keyOf } from "./ranges.js";
 import { now } from "./time.js";
-import { Turn } from "./turns.js";
+import { TURN_MS, Turn } from "./turns.js";
 
+/** @typedef {import("./ops.js").Condition} Condition */
 /** @typedef {import("./run.js").Run} Run */
 
 const MIN_RUN_MS = 4;
-/** The backoff begins with two runs, and grows fourfold, because each lost run also slows the winner. */
-const MAX_BACKOFF_RUNS = 64;
 const MAX_BACKOFF_MS = 500;
 /** Within this time, a call's backoff shrinks to one run, so the calls that have lost for longest try most often. */
 const AGING_MS = 4000;
-/** A turn lasts this long, and three runs more. */
-const TURN_MS = 100;
-/** A call that has been losing for longer pauses outside its line, and joins it at the end. */
-const HOLD_MS = 500;
 
-/** @type {(condition: Condition) => string} Names the key or the range of a condition. */
-const subjectOf = ({ members }) =>
-  JSON.stringify({ ...members, version: undefined, digest: undefined, exists: undefined });
+/** @type {(condition: Condition) => string} Names the key, the row or the range of a condition. */
+const subjectOf = ({ members: { key, table, row, column, prefix, from, to } }) =>
+  JSON.stringify({ key, table, row, column, prefix, from, to });
 /** @type {(condition: Condition) => string} Ranges with other bounds may overlap a range. */
 const withoutBounds = ({ members }) => subjectOf({ members: { ...members, from: undefined, to: undefined } });
 
-/** @type {WeakMap<object, { at: number, keys: Set<string> }>} The commit of each client that has failed last. */
-const lastLossOf = new WeakMap();
+/** @type {(target: import("./ranges.js").Target) => string[]} A write of a cell also changes its row. */
+function namesWritten([table, row, column]) {
+  const ofRow = subjectOf(ops.ifRowAbsent(table, row));
+  return column === undefined ? [ofRow] : [ofRow, subjectOf(ops.ifAbsent(keyOf([table, row, column])))];
+}
 
 export class Rivalry {
   conflicts = 0;
-  began = now();
-  #fastestMs = Infinity;
-  #losses = 0;
+  /** The time that the call had spent when its run began. */
+  #began = 0;
+  #beganAt = 0;
+  #lostRunAt = 0;
+  #backoffMs = 0;
   #losingSince = Infinity;
+  #hasTurn = false;
   #hasYielded = false;
-  #joinsAfter = Infinity;
+  /** @type {string[]} */
+  #written = [];
+  #lines;
+  #call;
 
   /**
-   * @param {import("./view.js").View & { deadline: number, signal: AbortSignal | undefined }} view
-   * @param {boolean} isPatient
+   * @param {import("./view.js").View & { signal: AbortSignal | undefined }} view
+   * @param {import("./calls.js").Call} call
    */
-  constructor(view, isPatient) {
+  constructor(view, call) {
     this.view = view;
-    this.isPatient = isPatient;
-    this.turn = new Turn(view.connection);
+    this.#lines = view.connection.lines;
+    this.#call = call;
+    this.turn = new Turn(this.#lines, call);
+  }
+
+  beginRun() {
+    [this.#began, this.#beganAt] = [this.#call.spent(), now()];
+    [this.#hasTurn, this.#hasYielded] = [this.turn.isHeld, false];
+  }
+
+  /** Returns whether the cluster has been late since the call's last lost run began. */
+  hasMetOutage() {
+    return this.#call.overdueAt > this.#lostRunAt;
   }
 
   /**
-   * Sends a read. The first read of a turn may take the answer to an equal one instead.
+   * Sends a read. The first read after a wait in a line may take the answer to an equal one instead.
    * @type {<T extends object>(name: string, send: () => Promise<T>) => Promise<T>}
    */
   read(name, send) {
-    const { connection, session, deadline, signal } = this.view;
-    const joining = { after: this.#joinsAfter, ms: Math.min(TURN_MS, deadline - now()), signal };
-    this.#joinsAfter = Infinity;
+    const [{ connection, session, signal }, after] = [this.view, this.turn.leftLine];
+    this.turn.leftLine = Infinity;
     // A session has to see its own answers.
-    return session ? send() : shared(connection, name, joining, send);
+    if (session || !this.#lines.byKey.size) return send();
+    return shared(connection, name, { after, ms: Math.min(TURN_MS, this.#call.left()), signal }, send);
   }
 
   /** @param {Run} run Ends a first run that would spoil a rival's turn, or fail after that rival's commit. */
   async beforeCommit({ reads, written }) {
-    if (this.#losses) return;
-    const [contested, tookMs] = [reads.changedBy(written), now() - this.began];
-    const [keys, loss] = [contested.map(subjectOf), lastLossOf.get(this.view.connection)];
-    // The commit is not timed yet, and takes about twice as long as a read.
-    if (!this.conflicts && !this.turn.ask(keys, TURN_MS + 6 * tookMs)) {
-      this.#hasYielded = true;
-      throw Object.assign(new Conflict("another function changes what this one has read"), { failed: contested[0] });
+    const contested = this.#backoffMs ? [] : reads.changedBy(written);
+    if (!contested.length) return;
+    const [keys, tookMs, loss] = [contested.map(subjectOf), this.#call.spent() - this.#began, this.#lines.lastLoss];
+    if (!this.conflicts) {
+      // The commit is not timed yet.
+      this.#call.runMs = Math.max(2 * tookMs, MIN_RUN_MS);
+      if (!this.turn.ask(keys, keys)) {
+        this.#hasYielded = true;
+        throw Object.assign(new Conflict(`another function changes ${keys[0]}`), { failed: contested[0] });
+      }
     }
     // A winner reads again before any other client does, so without this gap it would win every race.
-    if (tookMs > 2 * MIN_RUN_MS && loss && now() < loss.at + AGING_MS && keys.some((key) => loss.keys.has(key))) {
-      await this.#pause((Math.random() * Math.min(tookMs, this.view.deadline - now())) / 2);
+    if (tookMs > 2 * MIN_RUN_MS && now() < loss.at + AGING_MS && keys.some((key) => loss.keys.includes(key))) {
+      await this.#pause((Math.random() * Math.min(tookMs, this.#call.left())) / 2);
     }
   }
 
-  /** @type {(conflict: Conflict, run: Run) => Promise<void>} Waits for the next run, or the deadline. */
-  async afterConflict({ failed }, { reads, written }) {
-    const { turn, view } = this;
-    let pauseMs = 0;
-    if (++this.conflicts > 1 || (written.length && !this.#hasYielded)) {
-      pauseMs = this.#backOff();
-      const contested = reads.changedBy(written);
-      const keys = [...contested.map(subjectOf), ...contested.map(withoutBounds)];
-      lastLossOf.set(view.connection, { at: now(), keys: new Set(keys) });
-      if (now() > this.#losingSince + HOLD_MS) {
-        turn.stepBack();
-        await this.#pause(pauseMs);
-        pauseMs = 0;
-      }
-      // Functions that only read a key are no rivals. They join a line only for the sake of its writers.
-      const subject = failed instanceof Condition && subjectOf(failed);
-      if (this.conflicts > 1 && subject && turn.hasLine(subject)) keys.push(subject);
-      if (!turn.ask(keys, pauseMs + TURN_MS + 3 * this.#fastestMs)) pauseMs = 0;
+  /** @type {(run: Run) => Promise<boolean>} Waits for the next run, and returns whether there is time for it. */
+  async afterConflict({ reads, written }) {
+    const [{ turn }, call, { signal }] = [this, this.#call, this.view];
+    [this.conflicts, this.#lostRunAt] = [this.conflicts + 1, this.#beganAt];
+    if (this.#hasYielded) return turn.wait(signal);
+    call.runMs = Math.max(call.spent() - this.#began, MIN_RUN_MS);
+    // The second run of a function that only reads fetches everything at one instant.
+    if (this.conflicts === 1 && !written.length) return true;
+    const [contested, conditions] = [reads.changedBy(written), reads.conditions()];
+    const keys = contested.map(subjectOf);
+    this.#lines.lastLoss = { at: now(), keys };
+    turn.hasLost ||= this.#hasTurn;
+    // A run that has met a contradiction may have ended before its writes.
+    if (written.length) this.#written = [...written.flatMap(namesWritten), ...contested.map(withoutBounds)];
+    // First runs claim their ranges with the bounds.
+    const read = new Set([...conditions.map(withoutBounds), ...conditions.map(subjectOf)]);
+    const [ask, pauseMs] = [() => turn.ask(read, new Set([...this.#written, ...keys])), this.#backOff()];
+    // At first the whole line backs off, because its calls would lose to the same outsider.
+    if (now() + pauseMs + call.runMs < this.#losingSince + TURN_MS) {
+      if (ask()) return this.#pause(pauseMs);
+    } else {
+      turn.leave();
+      if (!(await this.#pause(pauseMs))) return false;
+      ask();
     }
-    const waitingSince = moment();
-    view.deadline = await turn.wait(view.deadline, this.isPatient, view.signal);
-    this.#joinsAfter = turn.freed > waitingSince ? turn.freed : Infinity;
-    await this.#pause(pauseMs);
+    return turn.wait(signal);
   }
 
+  /** The bound begins with two runs, and grows fourfold, because each lost run also slows the winner. */
   #backOff() {
+    const { runMs } = this.#call;
     this.#losingSince = Math.min(this.#losingSince, now());
-    this.#fastestMs = Math.max(MIN_RUN_MS, Math.min(this.#fastestMs, now() - this.began));
+    this.#backoffMs = Math.min(Math.max(2 * runMs, 4 * this.#backoffMs), MAX_BACKOFF_MS);
     const youth = Math.max(0, 1 - (now() - this.#losingSince) / AGING_MS);
-    const longestMs = Math.min(this.#fastestMs * Math.min(2 * 4 ** this.#losses++, MAX_BACKOFF_RUNS), MAX_BACKOFF_MS);
-    // A call may pause in its turn, so one slow run must not hold its line up for as long again.
-    return Math.random() * (Math.min(this.#fastestMs, MAX_BACKOFF_MS) + youth * longestMs);
+    return Math.random() * (Math.min(runMs, MAX_BACKOFF_MS) + youth * this.#backoffMs);
   }
 
-  /** @param {number} ms */
-  #pause(ms) {
-    return this.view.connection.pauseUntil(Math.min(now() + ms, this.view.deadline), this.view.signal);
+  /** @type {(ms: number) => Promise<boolean>} Returns `false` at once if the call would have no time left. */
+  async #pause(ms) {
+    if (ms >= this.#call.left()) return false;
+    await this.view.connection.pauseUntil(now() + ms, this.view.signal);
+    return true;
   }
 }

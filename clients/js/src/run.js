@@ -48,6 +48,10 @@ export class Run {
     return targets;
   }
 
+  get hasMetOutage() {
+    return isPassing(this.#failure?.error);
+  }
+
   /**
    * Calls the function, and returns what is yet to be validated. It throws only the signal's reason.
    * @template T
@@ -76,7 +80,7 @@ export class Run {
       await new Promise((resolve) => setTimeout(resolve));
     }
     // The function may have taken an outage for a missing key.
-    if (this.#failure && isPassing(this.#failure.error)) return this.#failure;
+    if (this.#failure && this.hasMetOutage) return this.#failure;
     return "error" in outcome ? { error: outcome.error } : (this.#failure ?? outcome);
   }
 

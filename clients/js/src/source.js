@@ -40,9 +40,14 @@ export class Source {
     return this.#requests + Number(this.#usesFetched);
   }
 
-  /** @param {boolean} hadWrites Whether the last run has written. */
-  async beginAgain(hadWrites) {
-    if (this.#requests > 1 || this.#wanted.size) {
+  /**
+   * @param {boolean} hadWrites Whether the last run has written through its transaction.
+   * @param {boolean} wroteOutside Whether it has written through the client.
+   */
+  async beginAgain(hadWrites, wroteOutside) {
+    // A write through the client would outdate what was fetched before the run, and fail each commit.
+    if (hadWrites && wroteOutside) this.#wanted = new Map();
+    else if (this.#requests > 1 || this.#wanted.size) {
       // A reader that follows changing names may come back to those of earlier runs.
       const both = new Map([...this.#wanted, ...this.#asked]);
       const ranges = [...both.values()].filter((read) => !(read instanceof Operation)).length;

@@ -1,9 +1,11 @@
 // Runs a function as a transaction, and again after each conflict.
 
+import { Call, currentScope, entered } from "./calls.js";
 import * as checks from "./checks.js";
 import { Conflict, LockLost, QuoringError, Unavailable } from "./errors.js";
-import { isPassing } from "./failures.js";
+import { Failure, isPassing } from "./failures.js";
 import { Condition } from "./ops.js";
+import { explain, MAX_SPOILED_RUNS, OutsideWrites } from "./outside.js";
 import { Rivalry } from "./rivalry.js";
 import { Run } from "./run.js";
 import { Source } from "./source.js";
@@ -14,25 +16,43 @@ import { View } from "./view.js";
 /** A commit that began with less time would often end in doubt. */
 const MIN_REQUEST_MS = 2000;
 
-/** A view whose requests are linearizable, and share one deadline and one signal. */
+/** @type {(call: Call, why?: string) => Unavailable} */
+const timedOut = (call, why = "") =>
+  new Unavailable(`the transaction has not ended within its timeout of ${call.ms} ms${why}`);
+
+/** A view whose requests are linearizable, and share one clock and one signal. */
 class TimedView extends View {
+  /** @type {Unavailable | undefined} What its requests throw once the time is over. */
+  late;
+
   /**
    * @param {View} view
-   * @param {number} timeoutMs
+   * @param {import("./calls.js").Scope} scope Each request carries it, because a browser has no context.
    * @param {AbortSignal | undefined} signal
    */
-  constructor({ connection, session }, timeoutMs, signal) {
+  constructor({ connection, session }, scope, signal) {
     super(connection, undefined, session);
-    this.timeoutMs = timeoutMs;
-    this.deadline = now() + timeoutMs;
+    this.scope = scope;
     this.signal = signal;
   }
 
   /** @type {View["send"]} */
   async send(request) {
-    const leftMs = this.deadline - now();
-    if (leftMs <= 0) throw new Unavailable(`the transaction has not ended within its timeout of ${this.timeoutMs} ms`);
-    return super.send(Object.assign(request, { signal: this.signal, timeoutMs: Math.max(leftMs, MIN_REQUEST_MS) }));
+    const [{ scope, signal }, { call }] = [this, this.scope];
+    const leftMs = call.left();
+    if (leftMs <= 0) {
+      this.late ??= timedOut(call);
+      throw this.late;
+    }
+    const endRequest = call.requesting();
+    try {
+      return await super.send(Object.assign(request, { scope, signal, timeoutMs: Math.max(leftMs, MIN_REQUEST_MS) }));
+    } catch (thrown) {
+      if (!signal?.aborted && isPassing(thrown instanceof Failure ? thrown.error : thrown)) call.overdueAt = now();
+      throw thrown;
+    } finally {
+      endRequest();
+    }
   }
 }
 
@@ -48,8 +68,9 @@ class TimedView extends View {
  */
 async function attempt(view, run, rivalry, work, fenced) {
   const send = fenced ?? txn;
-  const outcome = await run.perform((tx) => rivalry.turn.run(() => work(tx)), view.signal);
+  const outcome = await run.perform(work, view.signal);
   if (run.reads.conflict) throw run.reads.conflict;
+  if (run.hasMetOutage) return outcome;
   const conditions = run.reads.conditions();
   const validate = async () => (fenced || conditions.length) && send(view, conditions, {});
   if ("error" in outcome || !outcome.writes.length) {
@@ -83,38 +104,54 @@ export async function transact(base, work, options, fenced) {
   checks.callback(work, "the transaction");
   const { connection } = base;
   const { timeout = connection.timeoutMs, signal } = checks.options(options, ["timeout", "signal"]);
-  const view = new TimedView(base, checks.milliseconds(timeout, "timeout", 1, 2 ** 30), signal);
-  const rivalry = new Rivalry(view, options.timeout === undefined);
+  const [ms, around] = [checks.milliseconds(timeout, "timeout", 1, 2 ** 30), currentScope()];
+  const call = new Call(ms, options.timeout === undefined, around?.call);
+  const view = new TimedView(base, { call, runs: around?.runs ?? [], isTransaction: true }, signal);
+  const rivalry = new Rivalry(view, call);
   const source = new Source(rivalry);
   /** @type {Conflict | undefined} */
   let conflict;
-  let [isServed, hadWrites] = [false, false];
+  let [isServed, hadWrites, wroteOutside, spoiledRuns] = [false, false, false, 0];
   try {
-    do {
+    for (let hasTime = true; hasTime; ) {
       connection.checkOpen(signal);
-      rivalry.began = now();
       const run = new Run(source);
+      const outside = new OutsideWrites(run.reads, connection.seeds, spoiledRuns === MAX_SPOILED_RUNS);
+      const scope = { call, runs: [...view.scope.runs, outside], isTransaction: false };
       let outcome;
+      rivalry.beginRun();
       try {
-        if (conflict) await source.beginAgain(hadWrites);
-        outcome = await attempt(view, run, rivalry, work, fenced);
+        if (conflict) await source.beginAgain(hadWrites, wroteOutside);
+        outcome = await attempt(view, run, rivalry, (tx) => entered(scope, () => work(tx)), fenced);
       } catch (error) {
-        if (!signal?.aborted && error instanceof Conflict) {
-          [conflict, hadWrites] = [error, run.written.length > 0];
-          await rivalry.afterConflict(error, run);
-          continue;
-        }
-        outcome = { error };
+        if (!signal?.aborted && error instanceof Conflict) conflict = error;
+        else outcome = { error };
       }
-      isServed = "result" in outcome || !(signal?.aborted || isPassing(outcome.error));
-      if ("result" in outcome) return outcome.result;
-      // If conflicts have used the time up, they are the cause.
-      if (!(conflict && outcome.error instanceof Unavailable && now() >= view.deadline)) throw outcome.error;
-    } while (now() < view.deadline || signal?.aborted);
+      outside.end();
+      if (outcome) {
+        // A function that refuses a sold-out order moves its line on, too.
+        isServed = "result" in outcome || !(signal?.aborted || isPassing(outcome.error));
+        if ("result" in outcome) return outcome.result;
+        if (conflict && view.late && outcome.error === view.late) break;
+        throw outcome.error;
+      }
+      const spoilers = [...outside.spoilers.values()];
+      // A function may run further functions, so it gets a last run, in which such a commit is refused.
+      if (spoilers.length && ++spoiledRuns >= MAX_SPOILED_RUNS + Number(spoilers.every((it) => it.isTransaction))) {
+        isServed = true;
+        throw Object.assign(new Conflict(explain(spoilers[0])), { failed: spoilers[0].failed });
+      }
+      [hadWrites, wroteOutside] = [run.written.length > 0, outside.hasAny];
+      hasTime = await rivalry.afterConflict(run);
+    }
   } finally {
     rivalry.turn.end(isServed);
+    call.end();
   }
-  const runs = rivalry.conflicts;
-  const text = `the transaction still had a conflict at its deadline, after ${runs} runs in ${view.timeoutMs} ms`;
+  connection.checkOpen(signal);
+  if (rivalry.hasMetOutage()) {
+    throw timedOut(call, ": the cluster was late in answering it, or the functions that it has waited for");
+  }
+  const text = `the transaction still had a conflict at its deadline, after ${rivalry.conflicts} runs in ${ms} ms`;
   throw Object.assign(new Conflict(`${text}: ${conflict?.message}`, { cause: conflict }), conflict);
 }

@@ -1,173 +1,267 @@
-// Lets a client's functions take turns for the keys and ranges that they compete for. No result depends on this.
+// Lets a client's functions take turns, as docs/internals/clients.md describes. No result depends on this.
 //
-// A call waits in the lines of all its keys, and holds none meanwhile. All lines have one order, by age, so calls
-// cannot wait for each other in a circle. But a function may run a further function during its turn. That inner call
-// goes to the front, and does not wait for a holder that has an inner call too.
-//
-// A function may also hang, or have an inner call that is not known as one. If a line stands still, its youngest call
-// therefore goes next, which an inner call usually is.
+// Two calls are rivals if one writes what the other reads. A call waits in a line only for an older rival that has its
+// turn, and holds nothing meanwhile. So the oldest call never starves, and calls cannot wait in a circle. For example,
+// a transfer from `a` to `b` waits for `a`, while younger calls use `b`. Once `a` is free, the transfer has its turn.
+// It lets the younger holder of `b` end its run, and all other users of `b` wait.
 
 import { moment } from "./flights.js";
+import { placeIn } from "./gate.js";
 import { Notifier, now } from "./time.js";
 
-/** How often the youngest call looks whether its line stands still. */
-const LOOK_MS = 50;
-/**
- * How long the youngest go first after the oldest call has run out of time in its turn. The next would expire, too.
- * A younger call does not prolong this time, or a trickle of aborted calls would starve the old ones.
- */
-const RUSH_MS = 1000;
-const INNER_HEAD_START = 2 ** 52;
+/** @typedef {import("./calls.js").Call} Call */
+/** @typedef {{ own: string, opposite: string }} Claim The line that a call holds, and the line of its rivals. */
 
-/** @typedef {{ getStore(): Turn | undefined, run<T>(turn: Turn, work: () => T): T }} Context */
-/** @type {Context | undefined} Tells which function is running. Browsers have no such thing. */
-let context;
+export const TURN_MS = 100;
+/** A turn lasts `TURN_MS`, and this many runs more. */
+const TURN_RUNS = 3;
 
-/** @param {Context} ofPlatform */
-export function setContext(ofPlatform) {
-  context = ofPlatform;
-}
-
+/** The calls that have a turn with one claim, and the rivals that wait for them, oldest first. */
 class Line {
+  /** @type {Set<Turn>} */
+  holders = new Set();
   /** @type {Turn[]} */
   waiting = [];
-  /** @type {Turn | null} */
-  holder = null;
-  /** The moment at which its last holder has left. */
-  freed = 0;
-  stallsAt = -Infinity;
   servedAt = -Infinity;
-  rushesUntil = -Infinity;
+  overdueAt = -Infinity;
 
-  /** @param {Turn} turn */
-  admits(turn) {
-    const following = this.waiting.at(now() < this.rushesUntil ? -1 : 0);
-    const isNext = this.holder ? turn.outer && this.holder.innerCalls > 0 : following === turn;
-    return isNext || (this.waiting.at(-1) === turn && this.stallsAt <= now());
-  }
-
-  /** @param {Turn} turn */
-  remove(turn) {
-    const at = this.waiting.indexOf(turn);
-    if (at >= 0) this.waiting.splice(at, 1);
-    for (const end of [0, -1]) this.waiting.at(end)?.woken.notify();
+  advance() {
+    for (let at = 0; at < this.waiting.length; ) {
+      const turn = this.waiting[at];
+      if (turn.admit() || turn.line !== this) continue;
+      // The holder that keeps this call waiting keeps all younger ones waiting too.
+      if (![...this.holders].some((holder) => holder.mayBePassed())) return;
+      at++;
+    }
   }
 }
 
-/** @type {WeakMap<object, Map<string, Line>>} */
-const linesOf = new WeakMap();
-let calls = 0;
+export class Lines {
+  /** @type {Map<string, Line>} */
+  byKey = new Map();
+  /** When a commit has last failed, and its keys. */
+  lastLoss = { at: -Infinity, keys: /** @type {string[]} */ ([]) };
+  numbers = 0;
+}
 
 /** One call's place in the lines. The call must `end` it in any case. */
 export class Turn {
-  number = calls++;
-  woken = new Notifier();
+  /** @type {Line | null} */
+  line = null;
+  /** The moment at which it has got its turn, if it has waited for that in a line. */
+  leftLine = Infinity;
+  /** Whether the call has lost a run that began in its turn. */
+  hasLost = false;
   /** @type {Turn | null} The call whose function has made this one, if a turn is held meanwhile. */
-  outer = null;
-  innerCalls = 0;
-  /** @type {Map<string, Line>} */
-  #lines;
+  #outer;
+  /** @type {number} A call with an outer one counts as older than all with fewer. */
+  #depth;
+  #innerCalls = 0;
+  /** @type {Claim[]} */
+  #claims = [];
   /** @type {[string, Line][]} */
-  #own = [];
-  #ms = 0;
-  #isWaiting = false;
+  #held = [];
+  /** @type {Set<Turn> | null} The younger rivals whose runs were under way when this call got its turn. */
+  #awaited = null;
+  /** @type {Turn[]} */
+  #awaiting = [];
+  #endsAt = -Infinity;
+  #servedAt = -Infinity;
+  #joinedAt = -Infinity;
+  /** @type {Notifier | undefined} */
+  #notifier;
+  #isWoken = false;
+  #lines;
+  #call;
+  #number;
 
-  /** @param {object} connection */
-  constructor(connection) {
-    this.#lines = linesOf.get(connection) ?? new Map();
-    linesOf.set(connection, this.#lines);
-    const running = context?.getStore();
-    if (running?.isInTurn) {
-      [this.outer, this.number] = [running, this.number - INNER_HEAD_START];
-      running.innerCalls++;
-    }
+  /**
+   * @param {Lines} lines
+   * @param {Call} call
+   */
+  constructor(lines, call) {
+    const outer = call.outer?.turn;
+    this.#outer = outer && (outer.isHeld || outer.#outer) ? outer : null;
+    this.#depth = this.#outer ? this.#outer.#depth + 1 : 0;
+    this.#lines = lines;
+    this.#call = call;
+    this.#number = lines.numbers++;
+    call.turn = this;
+    if (this.#outer) this.#outer.#innerCalls++;
   }
 
-  get isInTurn() {
-    return this.#own.length > 0 || this.outer !== null;
+  get isHeld() {
+    return this.#held.length > 0;
   }
 
-  /** @type {<T>(work: () => T) => T} Runs the call's function. A context slows Node 20, so only turns have one. */
-  run(work) {
-    return context && this.isInTurn ? context.run(this, work) : work();
+  get servedAt() {
+    return Math.max(this.#servedAt, this.line?.servedAt ?? -Infinity);
+  }
+
+  get #lengthMs() {
+    return TURN_MS + TURN_RUNS * this.#call.runMs;
+  }
+
+  mayBePassed() {
+    return this.hasLost && this.#call.runMs > TURN_MS;
+  }
+
+  /** @type {(other: Turn) => boolean} */
+  #isTooSlowFor(other) {
+    return this.#call.runMs > other.#lengthMs;
+  }
+
+  /** @type {(other: Turn) => boolean} */
+  #isOlderThan(other) {
+    return (other.#depth - this.#depth || this.#call.age - other.#call.age || this.#number - other.#number) < 0;
   }
 
   /**
-   * Gives up any other keys, and asks to have these for some time. Returns whether the call has them now.
-   * @type {(keys: string[], ms: number) => boolean}
+   * Asks for a turn with these claims in place of any others. Returns whether the call may run now.
+   * @type {(read: Iterable<string>, written: Iterable<string>) => boolean}
    */
-  ask(keys, ms) {
-    this.#leave();
-    [this.#ms, this.#isWaiting] = [ms, true];
-    for (const key of new Set(keys)) {
-      const line = this.#lines.get(key) ?? new Line();
-      let at = line.waiting.length;
-      while (at > 0 && line.waiting[at - 1].number > this.number) at--;
-      line.waiting.splice(at, 0, this);
-      this.#lines.set(key, line);
-      this.#own.push([key, line]);
-    }
-    return this.#take();
+  ask(read, written) {
+    this.#claims = [];
+    for (const name of read) this.#claims.push({ own: `read ${name}`, opposite: `write ${name}` });
+    for (const name of written) this.#claims.push({ own: `write ${name}`, opposite: `read ${name}` });
+    return this.#renew(true);
   }
 
-  #take() {
-    if (!this.#own.every(([, line]) => line.admits(this))) return false;
-    this.#isWaiting = false;
-    for (const [, line] of this.#own) {
-      [line.holder, line.stallsAt] = [this, now() + this.#ms];
-      line.remove(this);
+  leave() {
+    this.ask([], []);
+  }
+
+  /** @type {(awaits: boolean) => boolean} Gives the turn up and asks again. No younger call gets in between. */
+  #renew(awaits) {
+    const [{ byKey }, held] = [this.#lines, this.#held];
+    [this.#held, this.#awaited] = [[], null];
+    for (const [, line] of held) {
+      line.holders.delete(this);
+      line.overdueAt = Math.max(line.overdueAt, this.#call.overdueAt);
     }
+    for (const older of this.#awaiting.splice(0)) {
+      older.#awaited?.delete(this);
+      older.#wake();
+    }
+    this.#moveTo(null);
+    this.admit(awaits);
+    for (const [claim, line] of held) {
+      line.advance();
+      if (!line.holders.size && !line.waiting.length && byKey.get(claim) === line) byKey.delete(claim);
+    }
+    return !this.line && !this.#awaitsRivals;
+  }
+
+  get #awaitsRivals() {
+    return Boolean(this.#awaited?.size);
+  }
+
+  /** Takes the turn, or else joins the line of a rival that the call must wait for. */
+  admit(awaits = true) {
+    const [{ byKey }, at] = [this.#lines, now()];
+    /** @type {Set<Turn> | null} */
+    let running = null;
+    for (let index = -1; index < this.#claims.length; index++) {
+      const line = index < 0 ? this.line : byKey.get(this.#claims[index].opposite);
+      if (!line) continue;
+      for (const holder of line.holders) {
+        if (holder.#endsAt <= at || (holder.hasLost && holder.#isTooSlowFor(this))) continue;
+        if (holder.#isOlderThan(this)) {
+          this.#moveTo(line);
+          return false;
+        }
+        // A rival that waits for other calls may be waiting for this one.
+        if (awaits && !holder.#innerCalls && !holder.#awaitsRivals) running = (running ?? new Set()).add(holder);
+      }
+    }
+    this.leftLine = this.line ? moment() : Infinity;
+    this.#moveTo(null);
+    this.#awaited = running;
+    this.#endsAt = at + this.#lengthMs * (running ? 2 : 1);
+    for (const holder of running ?? []) holder.#awaiting.push(this);
+    for (const { own } of this.#claims) {
+      const line = byKey.get(own) ?? new Line();
+      byKey.set(own, line);
+      line.holders.add(this);
+      this.#held.push([own, line]);
+    }
+    this.#wake();
     return true;
   }
 
-  /**
-   * Waits for the turn, or the deadline, which it returns. A patient call counts no time while its line moves.
-   * @type {(deadline: number, isPatient: boolean, signal: AbortSignal | undefined) => Promise<number>}
-   */
-  async wait(deadline, isPatient, signal) {
-    const graceMs = isPatient ? deadline - now() : -Infinity;
-    let until = deadline;
-    while (this.#isWaiting && !signal?.aborted) {
-      until = Math.max(until, ...this.#own.map(([, line]) => line.servedAt + graceMs));
-      if (until <= now() || this.#take()) break;
-      const isLast = this.#own.some(([, line]) => line.waiting.at(-1) === this);
-      await this.woken.wait(Math.min(until - now(), isLast ? LOOK_MS : Infinity), signal);
+  /** @param {Line | null} line */
+  #moveTo(line) {
+    const last = this.line;
+    if (last === line) return;
+    /** @param {Line} within */
+    const place = (within) => placeIn(within.waiting, (other) => other.#isOlderThan(this));
+    if (last) {
+      this.#servedAt = this.servedAt;
+      let { overdueAt } = last;
+      for (const holder of last.holders) overdueAt = Math.max(overdueAt, holder.#call.lastOverdue());
+      if (overdueAt > this.#joinedAt) this.#call.overdueAt = Math.max(this.#call.overdueAt, overdueAt);
+      const at = place(last);
+      last.waiting.splice(at, 1);
+      if (at > 0 && at === last.waiting.length) last.waiting[at - 1].#wake();
     }
-    return until;
+    [this.line, this.#joinedAt] = [line, now()];
+    line?.waiting.splice(place(line), 0, this);
+    if (line?.waiting.at(-1) === this) this.#wake();
   }
 
-  /** @param {string} key */
-  hasLine(key) {
-    return this.#lines.has(key);
+  #wake() {
+    this.#isWoken = true;
+    this.#notifier?.notify();
   }
 
-  /** The moment at which the last of its lines became free. */
-  get freed() {
-    return Math.max(0, ...this.#own.map(([, line]) => line.freed));
+  /** @type {(signal?: AbortSignal) => Promise<boolean>} Waits for the turn, and returns whether it has come in time. */
+  async wait(signal) {
+    this.#notifier ??= new Notifier();
+    const endWait = this.#call.waiting(this, true);
+    try {
+      for (let leftMs = this.#call.left(); leftMs > 0 && !signal?.aborted; leftMs = this.#call.left()) {
+        const ms = this.#patience(leftMs);
+        if (ms === null) return true;
+        this.#isWoken = false;
+        await this.#notifier.wait(Math.min(ms, leftMs), signal);
+        if (!this.#isWoken) this.#look();
+      }
+      return false;
+    } finally {
+      endWait();
+    }
   }
 
-  stepBack() {
-    this.#leave();
-    this.number = calls++;
+  /** @type {(leftMs: number) => number | null} Returns how long the call sleeps, or `null` if it may run. */
+  #patience(leftMs) {
+    const awaitsMs = this.#endsAt - this.#lengthMs - now();
+    if (this.#awaitsRivals && awaitsMs > 0) return awaitsMs;
+    // An older rival may have got its turn while this call was waiting for younger ones.
+    if (!this.line && (!this.#awaited || this.#renew(false))) return null;
+    if (!this.line) return 0;
+    // Each timer slows the holder, so only the youngest call looks whether the holder's turn is over.
+    return this.line.waiting.at(-1) === this ? TURN_MS : Math.max(leftMs / 2, TURN_MS);
+  }
+
+  #look() {
+    if (!this.line) return;
+    if (this.#call.left() <= this.#call.ms / 2) {
+      for (const holder of this.line.holders) holder.hasLost ||= holder.#isTooSlowFor(this);
+    }
+    this.admit();
   }
 
   /** @param {boolean} isServed */
   end(isServed) {
-    if (this.outer) this.outer.innerCalls--;
-    this.outer = null;
-    for (const [, line] of this.#own) {
-      const isOldest = this.number < (line.waiting.at(0)?.number ?? Infinity);
-      if (isServed) line.servedAt = now();
-      else if (line.holder === this && isOldest) line.rushesUntil = now() + RUSH_MS;
+    if (this.#outer) this.#outer.#innerCalls--;
+    [this.#outer, this.#claims, this.#endsAt, this.#call.turn] = [null, [], -Infinity, null];
+    for (const [, line] of this.#held) {
+      if (!line.waiting.length) continue;
+      // Younger calls that pass a loser do not stop its clock, or it would never end.
+      if (isServed && this.#isOlderThan(line.waiting[0])) line.servedAt = now();
+      // Under overload the oldest calls are aborted in their turns, and only young ones have time to finish.
+      if (!isServed) line.waiting.at(-1)?.admit();
     }
-    this.#leave();
-  }
-
-  #leave() {
-    for (const [key, line] of this.#own.splice(0)) {
-      if (line.holder === this) [line.holder, line.stallsAt, line.freed] = [null, now() + this.#ms, moment()];
-      line.remove(this);
-      if (!line.holder && !line.waiting.length && this.#lines.get(key) === line) this.#lines.delete(key);
-    }
+    if (this.isHeld || this.line) this.#renew(false);
   }
 }

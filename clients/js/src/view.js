@@ -1,5 +1,6 @@
 // What all calls about data share: the connection, the consistency of reads, and the session.
 
+import { currentScope } from "./calls.js";
 import { jsonOf, throwError } from "./connection.js";
 import { Failure } from "./failures.js";
 import { now } from "./time.js";
@@ -31,7 +32,8 @@ export class View {
    * @type {(request: Request, session: Session) => Promise<Answer>}
    */
   async #sendInTurn(request, session) {
-    const [{ connection }, { turn }, ticket] = [this, session, { since: now() }];
+    const [{ connection }, { turn }] = [this, session];
+    const ticket = { since: now(), call: (request.scope ?? currentScope())?.call };
     try {
       const isIn = turn.tryEnter(ticket) || (await turn.waitWhileServed(ticket, connection.timeoutMs, request.signal));
       if (!isIn) throw connection.unsent(request);
@@ -71,11 +73,13 @@ export class View {
    * @returns {AsyncGenerator<import("./values.js").Members, void>}
    */
   async *pages(path, query, signal, size) {
+    // An older node is to ignore `after` instead of refusing it.
+    const headers = query.after ? { Prefer: "handling=lenient" } : undefined;
     let cursor = null;
     do {
       const limit = size?.() ?? query.limit;
       /** @type {Answer | null} */
-      const answer = await this.find({ method: "GET", path, query: { ...query, limit, cursor }, signal });
+      const answer = await this.find({ method: "GET", path, query: { ...query, limit, cursor }, headers, signal });
       if (!answer) return;
       const page = jsonOf(answer);
       yield page;

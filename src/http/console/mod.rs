@@ -39,11 +39,11 @@ static SCRIPTS: &[(&str, &str)] = embed! {
 
 /// The modules of the client, except those for Node.
 static CLIENT: &[(&str, &str)] = embed_client! {
-    "births.js" "cells.js" "checks.js" "client.js" "connection.js" "errors.js" "failures.js" "flights.js" "gate.js"
-    "index.js" "leaders.js" "lease.js" "lists.js" "lock.js" "merge.js" "mirror.js" "nodes.js" "ops.js" "pages.js"
-    "positions.js" "ranges.js" "reads.js" "registration.js" "rivalry.js" "rows.js" "run.js" "slots.js" "source.js"
-    "time.js" "token.js" "transact.js" "transactions.js" "turns.js" "values.js" "view.js" "waiting.js" "watch.js"
-    "writes.js" "xxh3.js"
+    "births.js" "calls.js" "cells.js" "checks.js" "client.js" "connection.js" "errors.js" "failures.js" "flights.js"
+    "gate.js" "index.js" "leaders.js" "lease.js" "lists.js" "lock.js" "merge.js" "mirror.js" "nodes.js" "ops.js"
+    "outside.js" "pages.js" "positions.js" "ranges.js" "reads.js" "registration.js" "rivalry.js" "rows.js" "run.js"
+    "slots.js" "source.js" "time.js" "token.js" "transact.js" "transactions.js" "turns.js" "values.js" "view.js"
+    "waiting.js" "watch.js" "writes.js" "xxh3.js"
 };
 
 pub(super) const STYLE_TYPE: &str = "text/css; charset=utf-8";

@@ -1,6 +1,7 @@
 // The driver of the JavaScript client.
 
 import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
 import { connect, ops, QuoringError } from "../../../clients/js/src/node/index.js";
 
 const KEYS = 1000;
@@ -26,6 +27,8 @@ class Unequal extends Error {
   name = "Unequal";
 }
 
+const kindOf = (error) => (error instanceof QuoringError || error instanceof Unequal ? error.name : "BadInput");
+
 function transact({ steps, fenced }) {
   let runs = 0;
   return (fenced ? held : db).transact((tx) => takeSteps(tx, steps, ++runs));
@@ -34,7 +37,7 @@ function transact({ steps, fenced }) {
 async function takeSteps(tx, steps, run) {
   const seen = [];
   for (const { do: step, key, value, prefix, limit, after, reverse, ttl, runs, count, ...rest } of steps) {
-    const { table, row, column, keys, patch, steps: inner } = rest;
+    const { table, row, column, keys, patch, seconds, steps: inner } = rest;
     const outside = (key) => run <= runs && (value === null ? db.delete(key) : db.put(key, bytesOf(value)));
     if (step === "stop_at" && seen.at(-1).length >= count) break;
     await {
@@ -52,6 +55,8 @@ async function takeSteps(tx, steps, run) {
       increment: async () => tx.put(key, `${((await tx.get(key))?.number ?? 0n) + 1n}`),
       outside: () => outside(key),
       outside_cell: () => outside([table, row, column]),
+      outside_add: () => run <= runs && db.add(key),
+      sleep: () => sleep(seconds * 1000),
       nested: () => run <= runs && transact({ steps: inner }),
       stop_at() {},
       compare() {
@@ -63,10 +68,11 @@ async function takeSteps(tx, steps, run) {
 }
 
 const calls = {
-  async connect({ servers, timeout, token_file: tokenFile, discover, straight_to_leaders: straightToLeaders }) {
+  async connect({ servers, timeout, token_file: tokenFile, discover, ...rest }) {
+    const { straight_to_leaders: straightToLeaders, max_connections: maxConnections } = rest;
     await db?.close();
     [db, observer, server] = [null, null, servers?.[0]];
-    db = connect(servers, { timeout: timeout * 1000, tokenFile, discover, straightToLeaders });
+    db = connect(servers, { timeout: timeout * 1000, tokenFile, discover, straightToLeaders, maxConnections });
     if (discover) await db.nodes();
   },
   skew({ seconds }) {
@@ -86,6 +92,19 @@ const calls = {
     return `${result.version}`;
   },
   transact,
+  mix({ calls }) {
+    async function call({ steps, after, timeout }) {
+      let runs = 0;
+      if (after) await sleep(after * 1000);
+      try {
+        await db.transact((tx) => takeSteps(tx, steps, ++runs), { timeout: timeout ? timeout * 1000 : undefined });
+        return { runs };
+      } catch (error) {
+        return { runs, error: kindOf(error), text: error.message };
+      }
+    }
+    return Promise.all(calls.map(call));
+  },
   crowd({ functions, seconds = 0 }) {
     const until = performance.now() + 1000 * seconds;
     const unlessConflict = (error) => (error.name === "Conflict" ? { runs: null } : Promise.reject(error));
@@ -192,7 +211,6 @@ for await (const line of createInterface({ input: process.stdin })) {
   try {
     console.log(JSON.stringify({ result: await calls[command.call](command) }));
   } catch (error) {
-    const kind = error instanceof QuoringError || error instanceof Unequal ? error.name : "BadInput";
-    console.log(JSON.stringify({ error: kind, text: error.message, idempotency_key: error.idempotencyKey }));
+    console.log(JSON.stringify({ error: kindOf(error), text: error.message, idempotency_key: error.idempotencyKey }));
   }
 }

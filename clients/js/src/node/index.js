@@ -2,10 +2,10 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import process from "node:process";
+import { setContext } from "../calls.js";
 import * as checks from "../checks.js";
 import { Client } from "../client.js";
 import { parseUrls } from "../nodes.js";
-import { setContext } from "../turns.js";
 import { readText } from "./files.js";
 import { secureFetch } from "./tls.js";
 

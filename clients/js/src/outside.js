@@ -1,0 +1,104 @@
+// Notices when a function changes what it has read through a client, and not through its transaction.
+//
+// Such a write spoils its own run. For example, a function reads a balance and calls `db.add` for `tx.add`. Each run
+// charges the account and then fails to commit, so running it until the timeout would charge hundreds of times.
+
+import { Conflict } from "./errors.js";
+import { cellOf, keyOf, Range } from "./ranges.js";
+import { decode } from "./values.js";
+
+/** @typedef {import("./connection.js").Request} Request */
+/** @typedef {import("./ranges.js").Target} Target */
+/** @typedef {import("./reads.js").Reads} Reads */
+/**
+ * @typedef {object} Spoiler
+ * @property {Target} written
+ * @property {import("./ops.js").Condition} failed
+ * @property {boolean} isTransaction Whether a further function has committed the write.
+ */
+
+export const MAX_SPOILED_RUNS = 3;
+const UNCHANGING = ["get", "list", "touch"];
+
+/** @param {Spoiler} spoiler */
+export function explain({ written: [table, row, column], isTransaction }) {
+  const name = JSON.stringify(column === undefined ? [table, row] : keyOf([table, row, column]));
+  return (
+    `the function reads ${name} and then changes it through ${isTransaction ? "a further function" : "the client"}, ` +
+    `which has spoiled ${MAX_SPOILED_RUNS} of its runs; those outside writes were applied, and the function's ` +
+    "transaction was not; write through the function's transaction"
+  );
+}
+
+/** @type {(item: import("./values.js").Members) => Target} */
+const targetOf = ({ key, table, row, column }) =>
+  key !== undefined ? cellOf(key) : column !== undefined ? [table, row, column] : [table, row];
+
+/** @type {(request: Request, reads: Reads) => Target[]} Reads the request itself, so that no call is forgotten. */
+function writtenBy({ method, path, query = {}, body }, reads) {
+  const [route, ...names] = path.slice(1).split("/").map(decodeURIComponent);
+  if (route === "txn" || route === "batch" || route === "message") {
+    const json = JSON.parse(decode(body ?? new Uint8Array()));
+    /** @type {import("./values.js").Members[]} */
+    const items = route === "message" ? [json] : route === "txn" ? json.then : json;
+    return items.filter(({ op }) => !UNCHANGING.includes(op)).map(targetOf);
+  }
+  if (route !== "kv" && route !== "data") return [];
+  const [table, row, column] = names;
+  if (names.length === (route === "data" ? 1 : 0)) {
+    const [prefix, from, to] = [query.prefix, query.from, query.to].map((bound) => bound?.toString());
+    return reads.presentIn(new Range({ table, prefix, from, to }));
+  }
+  if (route === "data" && names.length === 2) {
+    return body ? Object.keys(JSON.parse(decode(body))).map((name) => [table, row, name]) : [[table, row]];
+  }
+  // A new TTL changes no version.
+  if (method === "PATCH" && !query.op) return [];
+  return [route === "kv" ? cellOf(names.join("/")) : [table, row, column]];
+}
+
+/** The writes with which one run has changed its own reads. */
+export class OutsideWrites {
+  /** @type {Map<Request, Spoiler>} */
+  spoilers = new Map();
+  /** Whether the run has written outside at all, also before its reads. */
+  hasAny = false;
+  /** @type {Reads | null} A socket that the function has opened keeps its scope, and must not keep its values. */
+  #reads;
+  #servers;
+  #isForbidden;
+
+  /**
+   * @param {Reads} reads
+   * @param {readonly string[]} servers
+   * @param {boolean} isForbidden
+   */
+  constructor(reads, servers, isForbidden) {
+    this.#reads = reads;
+    this.#servers = servers;
+    this.#isForbidden = isForbidden;
+  }
+
+  /**
+   * Takes a write before it is sent, because the function may not await it.
+   * @type {(request: Request, servers: readonly string[], isTransaction: boolean) => void}
+   */
+  note(request, servers, isTransaction) {
+    const reads = this.#reads;
+    if (!reads || !servers.some((server) => this.#servers.includes(server))) return;
+    this.hasAny = true;
+    for (const written of writtenBy(request, reads)) {
+      const [failed] = reads.changedBy([written]);
+      if (!failed) continue;
+      const spoiler = { written, failed, isTransaction };
+      this.spoilers.set(request, spoiler);
+      if (!this.#isForbidden) return;
+      reads.conflict = new Conflict(explain(spoiler));
+      throw reads.conflict;
+    }
+  }
+
+  end() {
+    this.#reads = null;
+  }
+}
