@@ -66,7 +66,8 @@ pub(crate) async fn transact_ranges(
 ) -> Result<ExtendedDecision, Error> {
     let idempotency_key = key.map(|key| IdempotencyKey { key, fingerprint: key });
     let mut transaction = ExtendedTransaction::from(Transaction { writes, idempotency_key });
-    transaction.ranges = ranges;
+    // Rows come as such, and as ranges of one name whose home is that of an older gateway.
+    (transaction.ranges, transaction.has_whole_rows) = (ranges, key.is_none_or(|key| key % 4 != 0));
     let decided = txn::run_extended(router.clone(), transaction, deadline).await;
     decided.map_err(|error| match error {
         WriteError::Failed(error) => error,

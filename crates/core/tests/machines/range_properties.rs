@@ -47,6 +47,9 @@ fn event() -> impl Strategy<Value = Event> {
     let range = bounds.prop_map(|(table, from, to)| {
         Range::new(table.into(), None, NameRange { from: from.unwrap_or_default(), to }, Purpose::Values)
     });
+    let whole_row = (prop::sample::select(&TABLES[..]), row())
+        .prop_map(|(table, row)| Range::new(table.into(), None, NameRange::of_name(&row), Purpose::Values));
+    let range = prop_oneof![range, whole_row];
     prop_oneof![
         12 => rows::event().prop_map(Event::OfRows),
         3 => (any::<Index>(), range).prop_map(|(shard, range)| Event::Lock(shard, range)),
@@ -94,12 +97,14 @@ impl Gateway {
         let (now, whole, preview, mut extension) =
             (self.world.now, self.world.whole, self.preview(), extension(arc));
         extension.ranges.push(range.clone());
+        // Rows are read by their keys here, and by the index in the shard that is compared.
+        propose_any(&mut self.world.keys, shard, Extended::Added(AddedProposal::ExactImports), now.into());
         let hints = |previews: &[(GroupId, _)]| previews.iter().find(|(of, _)| *of == shard.group).cloned();
         if hints(&self.previews).is_none() {
             // This starts the shard's index, and locks nothing.
             let (id, others) = (TxnId { home: arc.start, ..id }, Others::default());
             let step = Step::Commit { id, writes: Vec::new(), others, idempotency_key: None };
-            propose_step(&mut self.world.keys, shard, (step, extension.clone()), now);
+            propose_step(&mut self.world.keys, shard, (step, self::extension(arc)), now);
             self.previews.push((shard.group, preview.clone()));
         }
         let mut prepare = |keys: &mut Keys, shard, hints| {

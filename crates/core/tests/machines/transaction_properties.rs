@@ -83,6 +83,7 @@ fn write() -> impl Strategy<Value = Write> {
         2 => (column(), ttl()).prop_map(|(column, ttl_ms)| Action::Touch { column, ttl_ms }),
         1 => column().prop_map(|column| Action::Get { column }),
         2 => column().prop_map(|column| Action::Delete { column }),
+        1 => Just(Action::DeleteRow),
     ];
     let condition = prop_oneof![
         12 => Just(Condition::Always),
