@@ -36,7 +36,7 @@ use crate::{
 
 /// The transactions of one batch in flight at once. Each shard has an equal share and at least one, so that a
 /// shard that is down holds up only its own rows.
-const MAX_ROWS_IN_FLIGHT: usize = 64;
+const MAX_ROWS_IN_FLIGHT: usize = 256;
 
 /// Outcomes, each with the index of its operation in the batch.
 type Outcomes = Vec<(usize, Outcome)>;

@@ -188,6 +188,25 @@ async fn a_row_needs_only_its_own_shard() {
 }
 
 #[tokio::test]
+async fn a_range_of_one_name_needs_only_its_own_shard_under_the_old_rules_too() {
+    for version in [ClusterVersion::BIRTHS, ClusterVersion::WHOLE_ROWS] {
+        let server = Server::start().await;
+        server.model.set(|settings| settings.version = version);
+        server.send("PATCH", "/data/kv/ann", &[], br#"{"value": "v", "other": "w"}"#).await.ok();
+        let (own, down) = (server.model.locate("ann").unwrap().group.0, Error::Unavailable("down".into()));
+        (1..=4).filter(|group| *group != own).for_each(|group| server.model.fail(group, down.clone()));
+        let key = json!({ "from": "ann", "to": "ann\0" });
+        let ranges = [with(&key, "table", "kv"), key];
+        let read = server.results("/txn", json!(ranges.each_ref().map(list))).await;
+        assert_eq!((columns(&read[0]["rows"][0]), names(&read[1])), (vec!["other", "value"], vec!["ann"]));
+        let unchanged = [0, 1].map(|at| with(&ranges[at], "digest", read[at]["digest"].clone()));
+        for status in [200, 412] {
+            assert_eq!(server.txn(json!({ "if": unchanged, "then": [put("ann")] })).await.status, status);
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_retry_gets_the_first_row_and_deletes_no_new_one() {
     for server in layouts().await {
         let ops =
