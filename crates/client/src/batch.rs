@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::{
     Bounds, Client, Column, Error, IDEMPOTENCY_KEY, Key, Request, Response, Server,
     error::Remedy,
-    listing::{ListJson, Listing},
+    listing::{ListJson, Listing, RangeCondition, RowName, RowSnapshot},
     message::unique_number,
     types::rfc3339,
     value::{ValueJson, number},
@@ -33,7 +33,11 @@ pub struct BatchOp {
     #[serde(skip_serializing_if = "Option::is_none")]
     ttl: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     if_version: Option<Version>,
+    #[serde(flatten)]
+    if_row: Option<RowCheck>,
     #[serde(skip_serializing_if = "Option::is_none")]
     by: Option<i64>,
     #[serde(flatten)]
@@ -48,7 +52,20 @@ pub struct BatchOp {
 #[serde(untagged)]
 enum Subject {
     Cell(CellJson),
+    Row {
+        #[serde(flatten)]
+        row: RowName,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        values: Option<bool>,
+    },
     List(Box<ListJson>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
+enum RowCheck {
+    Existence { if_exists: bool },
+    Digest { if_digest: String },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -73,7 +90,7 @@ impl CellJson {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BatchReply {
-    /// The version that was read or touched, or the version of the write; 0 for a list.
+    /// The version that was read or touched, or the version of the write; 0 for the read of a list or a row.
     pub version: Version,
     /// The value that a get has read, or the result of an addition.
     pub bytes: Option<Bytes>,
@@ -82,6 +99,7 @@ pub struct BatchReply {
     /// When this value expires, in milliseconds since 1970.
     pub(super) expires_at_ms: Option<u64>,
     pub(super) listing: Option<Box<Listing>>,
+    pub(super) row: Option<Box<RowSnapshot>>,
 }
 
 impl BatchReply {
@@ -91,7 +109,7 @@ impl BatchReply {
         content_type: Option<String>,
         expires_at_ms: Option<u64>,
     ) -> Self {
-        Self { version, bytes, content_type, expires_at_ms, listing: None }
+        Self { version, bytes, content_type, expires_at_ms, listing: None, row: None }
     }
 
     pub(super) fn of(column: Column) -> Self {
@@ -112,6 +130,11 @@ impl BatchReply {
     /// Returns what a list has read.
     pub fn listing(&self) -> Option<&Listing> {
         self.listing.as_deref()
+    }
+
+    /// Returns what [`BatchOp::row`] has read.
+    pub fn row(&self) -> Option<&RowSnapshot> {
+        self.row.as_deref()
     }
 
     /// Returns the value as a number, if it is one.
@@ -136,7 +159,9 @@ impl BatchOp {
             value: None,
             content_type: None,
             ttl: None,
+            expires_at: None,
             if_version: None,
+            if_row: None,
             by: None,
             bounds: Bounds::default(),
             patch: None,
@@ -157,6 +182,23 @@ impl BatchOp {
     /// Removes a cell. A missing cell is an error of this operation alone, see [`Error::is_not_found`].
     pub fn delete(key: Key<'_>) -> Self {
         Self::new("delete", key)
+    }
+
+    /// Reads all columns of a row, as they were before the batch, into [`BatchReply::row`]. A missing row
+    /// counts as a missing cell does.
+    pub fn row(table: &str, row: &str) -> Self {
+        Self::about("get", Subject::Row { row: RowName::new(table, row), values: None })
+    }
+
+    /// Works as [`BatchOp::row`], but reads only the names and versions of the columns, and the digest.
+    pub fn row_without_values(table: &str, row: &str) -> Self {
+        Self::about("get", Subject::Row { row: RowName::new(table, row), values: Some(false) })
+    }
+
+    /// Removes all columns of a row, also those that earlier operations have written. A missing row counts as
+    /// a missing cell does.
+    pub fn delete_row(table: &str, row: &str) -> Self {
+        Self::about("delete", Subject::Row { row: RowName::new(table, row), values: None })
     }
 
     /// Sets the TTL of a cell, in milliseconds; `None` removes it.
@@ -195,6 +237,11 @@ impl BatchOp {
         Self { ttl: Some(format_duration_ms(ttl_ms)), ..self }
     }
 
+    /// Lets the cell of a put expire at this time, as [`Client::put_until`] does.
+    pub fn expires_at(self, time: Timestamp) -> Self {
+        Self { expires_at: Some(rfc3339(time)), ..self }
+    }
+
     /// Gives the cell of a put to a lease, as [`Client::put_leased`] does. Only a transaction accepts this.
     pub fn lease(self, lease: impl Into<String>) -> Self {
         Self { lease: Some(lease.into()), ..self }
@@ -221,9 +268,24 @@ impl BatchOp {
         Self { if_version: Some(version), ..self }
     }
 
-    /// Applies the operations on this row only if the cell does not exist.
+    /// Applies the operations on this row only if the cell, or the whole row that this one names, does not
+    /// exist.
     pub fn if_absent(self) -> Self {
-        self.if_version(0)
+        match self.subject {
+            Subject::Row { .. } => self.if_row(RangeCondition::Empty),
+            _ => self.if_version(0),
+        }
+    }
+
+    /// Applies the operations on this row only if it meets a condition. Only an operation on a whole row
+    /// accepts this.
+    pub fn if_row(self, condition: RangeCondition) -> Self {
+        let check = match condition {
+            RangeCondition::Empty => RowCheck::Existence { if_exists: false },
+            RangeCondition::NotEmpty => RowCheck::Existence { if_exists: true },
+            RangeCondition::Digest(if_digest) => RowCheck::Digest { if_digest },
+        };
+        Self { if_row: Some(check), ..self }
     }
 
     pub(super) fn within(self, bounds: Bounds) -> Self {
@@ -363,6 +425,10 @@ fn is_final(result: &Result<BatchReply, Error>) -> bool {
 pub(super) fn parse_result(server: &Server, result: &Value) -> Option<Result<BatchReply, Error>> {
     let status: StatusCode = result["status"].to_string().parse().ok()?;
     if status == StatusCode::OK {
+        if result.get("columns").is_some() {
+            let row = Some(Box::new(RowSnapshot::deserialize(result).ok()?));
+            return Some(Ok(BatchReply { row, ..BatchReply::new(0, None, None, None) }));
+        }
         if result.get("digest").is_some() {
             let listing = Some(Box::new(Listing::deserialize(result).ok()?));
             return Some(Ok(BatchReply { listing, ..BatchReply::new(0, None, None, None) }));

@@ -7,6 +7,7 @@ use rustls::RootCertStore;
 
 use super::{
     Client, InvalidServer, Options, Server,
+    connection::ENDLESS_TIMEOUT,
     tls::{self, pem},
     types::Secret,
 };
@@ -17,9 +18,6 @@ const DEFAULT_CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The default of [`Builder::max_connections`]. With the idle connections and those of renewals, a client
 /// stays below 256 descriptors, which is the usual limit on macOS.
 const DEFAULT_CONNECTIONS: usize = 64;
-
-/// A longer timeout counts as this one, so that a deadline cannot overflow.
-pub(super) const ENDLESS_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 /// The first node of the sample `cluster.toml`.
 const DEFAULT_SERVER: &str = "http://127.0.0.1:7001";

@@ -34,6 +34,9 @@ use super::{
     url::{Path, TOO_LONG_PATH},
 };
 
+/// A longer timeout counts as this one, so that a deadline cannot overflow.
+pub(super) const ENDLESS_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3_600);
+
 /// The options of [`Client::new`]. Applications use [`Client::builder`].
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -70,6 +73,7 @@ impl Default for Options {
 pub struct Client {
     shared: Arc<Shared>,
     authorization: Option<Arc<Authorization>>,
+    timeout: Duration,
     /// Set for a client that retries until its deadline. Any other asks each server at most once.
     attempt_timeout: Option<Duration>,
     /// The time in a call after which a node's 503 or 504 leads to no other server.
@@ -95,7 +99,6 @@ struct Shared {
     current: AtomicUsize,
     /// Notified when a server has renewed a lease, and so has become the current one.
     renewed: Notify,
-    timeout: Duration,
     slots: Slots,
 }
 
@@ -125,12 +128,12 @@ impl Client {
             servers,
             current: AtomicUsize::new(0),
             renewed: Notify::new(),
-            timeout: options.timeout,
             slots: Slots::default(),
         };
         Self {
             shared: Arc::new(shared),
             authorization: None,
+            timeout: options.timeout,
             lines: Arc::default(),
             attempt_timeout: None,
             failover_window: Duration::MAX,
@@ -147,6 +150,14 @@ impl Client {
     /// silent server after `attempt_timeout`.
     pub fn with_retries(self, attempt_timeout: Duration) -> Self {
         Self { attempt_timeout: Some(attempt_timeout), ..self }
+    }
+
+    /// Returns a client whose calls and functions have another [timeout](super::Builder::timeout). It shares
+    /// its connections and its turns with this one.
+    pub fn with_timeout(&self, timeout: Duration) -> Client {
+        let timeout = timeout.min(ENDLESS_TIMEOUT);
+        let attempt_timeout = self.attempt_timeout.map(|attempt| attempt.min(timeout / 2));
+        Self { timeout, attempt_timeout, ..self.clone() }
     }
 
     /// Returns a client that, unless it has retries, takes a 503 or 504 as final once a call has lasted for
@@ -188,7 +199,7 @@ impl Client {
 
     /// Returns a client of each server, which tries no other.
     pub fn each_server(&self) -> impl Iterator<Item = Client> {
-        self.shared.servers.iter().map(|server| self.at(server.clone(), self.shared.timeout))
+        self.shared.servers.iter().map(|server| self.at(server.clone(), self.timeout))
     }
 
     /// Returns a client of one server, with the token, the TLS settings and the retries of this one. The
@@ -204,10 +215,9 @@ impl Client {
             servers,
             current: 0.into(),
             renewed: Notify::new(),
-            timeout,
             slots: Slots::default(),
         };
-        Self { shared: Arc::new(shared), leaders: None, liveness: None, ..self.clone() }
+        Self { shared: Arc::new(shared), timeout, leaders: None, liveness: None, ..self.clone() }
     }
 
     /// Returns a client that leaves a server as soon as it fails a probe.
@@ -245,12 +255,12 @@ impl Client {
     }
 
     pub(super) fn timeout(&self) -> Duration {
-        self.shared.timeout
+        self.timeout
     }
 
     /// Returns the time after which a silent server is left.
     pub(super) fn patience(&self) -> Duration {
-        self.attempt_timeout.unwrap_or(self.shared.timeout / 2)
+        self.attempt_timeout.unwrap_or(self.timeout / 2)
     }
 
     /// Returns a client with linearizable reads and no session. A request that waits would hold up all others
@@ -329,8 +339,8 @@ impl Client {
         began: Instant,
         mut judge: impl FnMut(&Server, Result<Response, Error>) -> Result<Response, Error>,
     ) -> Result<Response, Error> {
-        let Shared { servers, timeout, .. } = &*self.shared;
-        let (pool, deadline) = (self.pool(), began + *timeout);
+        let (servers, timeout) = (self.servers(), self.timeout);
+        let (pool, deadline) = (self.pool(), began + timeout);
         let count = servers.len();
         let first = self.current();
         let mut outcome = Outcome::None;
@@ -343,7 +353,7 @@ impl Client {
             let index = (first + tried) % count;
             tried += 1;
             let result =
-                self.next_attempt(&pool, &servers[index], &mut request, is_write, deadline, *timeout).await;
+                self.next_attempt(&pool, &servers[index], &mut request, is_write, deadline, timeout).await;
             let error = match judge(&servers[index], result) {
                 Ok(response) => {
                     if tried > 1 {

@@ -8,7 +8,7 @@ use http::{
     header::{CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH},
 };
 use quoring_api::{
-    bodies::data::{Columns, Keys, Row, Rows, Tables},
+    bodies::data::{Columns, Keys, Row, Rows},
     command::{Condition, Timestamp, Version},
     error::Outcome,
     units,
@@ -16,7 +16,7 @@ use quoring_api::{
 use serde::Deserialize;
 
 use super::{
-    BatchOp, BatchReply, Client, Error, IDEMPOTENCY_KEY, Key, Request, Response,
+    BatchOp, BatchReply, Client, Consistency, Error, IDEMPOTENCY_KEY, Key, Request, Response,
     message::text,
     types::rfc3339,
     url::Path,
@@ -28,6 +28,9 @@ const EXPIRES: &str = "quoring-expires";
 
 /// The response header that bounds the age of a stale read.
 const STALENESS: &str = "quoring-staleness-ms";
+
+/// What a plain get reports for a value that was stored without a type.
+pub(super) const UNTYPED: &str = "application/octet-stream";
 
 /// A value that was read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,6 +54,12 @@ impl GetResponse {
         Self { bytes: bytes.unwrap_or_default(), version, content_type, ttl_left_ms, staleness_ms: None }
     }
 
+    /// Works as [`Self::of`], and names the type that a plain get would.
+    pub(super) fn typed(mut reply: BatchReply) -> Self {
+        reply.content_type.get_or_insert_with(|| UNTYPED.to_owned());
+        Self::of(reply)
+    }
+
     /// Returns the value as a number, if it is one.
     pub fn number(&self) -> Option<i64> {
         number(&self.bytes)
@@ -71,6 +80,12 @@ pub struct PutOptions {
 }
 
 impl PutOptions {
+    /// Gives an operation the TTL and the content type.
+    pub(super) fn applied_to(&self, op: BatchOp) -> BatchOp {
+        let op = self.ttl_ms.into_iter().fold(op, BatchOp::ttl_ms);
+        self.content_type.iter().fold(op, BatchOp::content_type)
+    }
+
     fn on(condition: &Condition) -> Self {
         Self { condition: Some(condition.clone()), ..Self::default() }
     }
@@ -118,7 +133,7 @@ struct Written {
     version: Version,
 }
 
-fn row_path(table: &str, row: &str) -> Path {
+pub(super) fn row_path(table: &str, row: &str) -> Path {
     Path::new().segment("data").segment(table).segment(row)
 }
 
@@ -337,15 +352,12 @@ impl Client {
 
     /// Lists the tables.
     pub async fn tables(&self) -> Result<Vec<String>, Error> {
-        let (mut tables, mut cursor) = (Vec::new(), None);
-        loop {
-            let page: Tables =
-                self.json(Method::GET, Path::new().segment("data").query(&[("cursor", cursor)])).await?;
-            tables.extend(page.tables);
-            if page.next.is_none() {
-                return Ok(tables);
-            }
-            cursor = page.next;
+        // This call is linearizable whatever the client's consistency is.
+        let (mut list, mut tables) =
+            (self.with_consistency(Consistency::Linearizable).list_tables(), Vec::new());
+        while let Some(table) = list.next().await? {
+            tables.push(table);
         }
+        Ok(tables)
     }
 }

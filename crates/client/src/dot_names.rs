@@ -27,7 +27,7 @@ impl Client {
         if !key.has_dot_name() {
             return None;
         }
-        let mut op = match &options.condition {
+        let op = match &options.condition {
             None | Some(Condition::Always) => op(),
             Some(Condition::Absent) => op().if_absent(),
             Some(Condition::VersionIn(versions)) if matches!(versions[..], [version] if version > 0) => {
@@ -35,12 +35,7 @@ impl Client {
             }
             Some(_) => return None,
         };
-        if let Some(ttl_ms) = options.ttl_ms {
-            op = op.ttl_ms(ttl_ms);
-        }
-        if let Some(content_type) = &options.content_type {
-            op = op.content_type(content_type);
-        }
+        let op = options.applied_to(op);
         // Boxed, so that the futures of other calls stay small.
         let results = match &options.idempotency_key {
             Some(key) => Box::pin(self.batch_with_key(&[op], key)).await,

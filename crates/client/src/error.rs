@@ -395,6 +395,11 @@ impl Error {
         }
     }
 
+    /// Returns whether the client itself has refused the call, for an argument or a use that cannot succeed.
+    pub fn is_invalid(&self) -> bool {
+        self.0.kind == Kind::Invalid
+    }
+
     /// Returns whether the requested object does not exist.
     pub fn is_not_found(&self) -> bool {
         self.status() == Some(StatusCode::NOT_FOUND)

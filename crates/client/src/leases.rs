@@ -75,9 +75,9 @@ impl Client {
     /// Lists the leases of this client's token. Root gets all, and so does everybody if the cluster requires
     /// no tokens.
     pub fn list_leases(&self) -> Scan<Lease> {
-        self.detached().scan(Path::new().segment("leases"), &ScanOptions::default(), |body| {
-            serde_json::from_slice(body).map(|Leases { leases, next }| (leases, next))
-        })
+        let read = |body: &[u8]| serde_json::from_slice(body).map(|Leases { leases, next }| (leases, next));
+        self.detached()
+            .scan(Path::new().segment("leases"), &ScanOptions::default(), read, |lease: &Lease| &lease.id)
     }
 
     /// Works as [`Client::put_with`], for a cell that is deleted when the lease ends. It cannot have a TTL as

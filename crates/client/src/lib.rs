@@ -23,14 +23,15 @@
 //!
 //! | subject | calls |
 //! |---|---|
-//! | cells | [`Client::get`], [`Client::put`], [`Client::delete`] |
+//! | cells | [`Client::get`], [`Client::get_many`], [`Client::put`], [`Client::delete`] |
 //! | conditions | [`Client::put_with`], [`Client::delete_if`], with a [`Condition`] |
-//! | TTLs | [`PutOptions::ttl_ms`], [`Client::touch`] |
+//! | TTLs | [`PutOptions::ttl_ms`], [`Client::touch`], [`Client::put_keeping_ttl`] |
 //! | rows | [`Client::row`], [`Client::write_row`], [`Client::delete_row`] |
 //! | lists in ring order | [`Client::scan_keys`], [`Client::scan_rows`] |
 //! | single pages | [`Client::keys`], [`Client::rows`], [`Client::columns`] |
 //! | many operations at once | [`Client::batch`] |
 //! | lists by name | [`Client::list_keys`], [`Client::list_rows`], with [`ListOptions`] |
+//! | the next page | [`ListOptions::after`] and [`ListOptions::total`], or the same of any [`Scan`] |
 //! | ranges | [`Client::count_keys`], [`Client::delete_keys`], and the same for rows |
 //! | updates | [`Client::add`], [`Client::append`], [`Client::merge`] |
 //! | several rows atomically | [`Client::transact`], or a function with [`Client::transact_with`] |
@@ -43,6 +44,7 @@
 //! Lists by name, ranges, updates, transactions, bounded reads and sessions need cluster version 5. Do not
 //! send them to a node of an older release: it ignores parameters that it does not know. Watches,
 //! leases and locks need cluster version 6. Functions, and ranges in transactions, need version 12.
+//! Whole rows in transactions and batches need nodes of release 0.5.
 //!
 //! # Errors
 //!
@@ -99,6 +101,7 @@ mod updates;
 
 mod authorization;
 mod batch;
+mod cell_transactions;
 mod consistency;
 mod transaction;
 mod turns;
@@ -138,6 +141,7 @@ pub mod types;
 mod url;
 mod value;
 mod wait;
+mod walk;
 
 #[doc(no_inline)]
 pub use {bytes::Bytes, http, http::StatusCode, rustls, serde_json};
@@ -165,8 +169,8 @@ pub use self::{
     error::{Error, FailedItem},
     function::{Tx, TxPutOptions},
     kept_lease::{KeptLease, Lost},
-    listing::{ListedKey, Listing, RangeCondition},
-    lists::{Deleted, Entry, ListOptions, ListOrder, Named, Names, Page},
+    listing::{ListedKey, Listing, RangeCondition, RowSnapshot},
+    lists::{Deleted, Entry, ListOptions, Named, Names, Page},
     lock_guard::LockGuard,
     message::{IDEMPOTENCY_KEY, Request, Response},
     messages::{Message, MessageReply},
@@ -180,6 +184,7 @@ pub use self::{
     updates::Sum,
     url::{InvalidServer, Key, Server},
     value::Bounds,
+    walk::ListOrder,
     watch::{Mirror, Mirrored, Watch, WatchEvent, WatchOptions},
 };
 

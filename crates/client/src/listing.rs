@@ -1,4 +1,6 @@
-//! Ranges of names as a transaction carries them, and the keys and rows that its lists return.
+//! Ranges of names and whole rows as a transaction carries them, and what its reads of them return.
+
+use std::collections::BTreeMap;
 
 use quoring_api::{
     bodies::data::{Column, Row},
@@ -33,7 +35,17 @@ pub struct Listing {
     pub more: bool,
 }
 
-/// What a transaction expects of a range of names.
+/// What [`BatchOp::row`](crate::BatchOp::row) has read.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct RowSnapshot {
+    /// All columns of the row.
+    pub columns: BTreeMap<String, Column>,
+    /// The text for [`RangeCondition::Digest`].
+    pub digest: String,
+}
+
+/// What a transaction expects of a range of names, or of a row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RangeCondition {
@@ -42,8 +54,29 @@ pub enum RangeCondition {
     /// It has a cell.
     NotEmpty,
     /// It is as a list of the same names has [read it](Listing::digest). If the list has reached its limit,
-    /// only the names up to its last item count.
+    /// only the names up to its last item count. A row takes the [digest](RowSnapshot::digest) of its read.
     Digest(String),
+}
+
+/// A whole row.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(super) struct RowName {
+    pub(super) table: String,
+    pub(super) row: String,
+}
+
+impl RowName {
+    pub(super) fn new(table: &str, row: &str) -> Self {
+        Self { table: table.to_owned(), row: row.to_owned() }
+    }
+}
+
+/// What a [`RangeCondition`] is about.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
+pub(super) enum Extent {
+    Range(RangeJson),
+    Row(RowName),
 }
 
 /// A range of the rows of a table, or else of flat keys.

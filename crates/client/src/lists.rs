@@ -8,6 +8,7 @@ use super::{
     BatchOp, Client, Error, ListedKey, Request, Row, Scan, ScanOptions,
     listing::{ListJson, RangeJson},
     url::Path,
+    walk::{ListOrder, Walk},
 };
 
 /// A range of keys, or of the rows of a table. Names are compared by their bytes.
@@ -52,50 +53,41 @@ impl Names {
     }
 }
 
-/// The order of a list.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum ListOrder {
-    /// Ascending by the bytes of the name.
-    #[default]
-    Name,
-    /// Descending by the bytes of the name.
-    Reverse,
-    /// The order of the ring, which is the only one below cluster version 5.
-    Ring,
-}
-
 /// What a list shows. By default, names ascend, rows have their values, and keys do not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub struct ListOptions {
     page: ScanOptions,
-    order: ListOrder,
-    delimiter: Option<String>,
-    has_values: bool,
+    walk: Walk,
+    after: Option<String>,
+    total: Option<u32>,
 }
 
 impl ListOptions {
     /// Lists these names.
     pub fn new(names: &Names) -> Self {
-        Self { page: names.options(), order: ListOrder::Name, delimiter: None, has_values: false }
+        let walk = Walk { order: ListOrder::Name, ..Walk::RING };
+        Self { page: names.options(), walk, after: None, total: None }
     }
 
     /// Sets the order.
     pub fn order(self, order: ListOrder) -> Self {
-        Self { order, ..self }
+        Self { walk: Walk { order, ..self.walk }, ..self }
     }
 
     /// Folds the names that have this text after the range's prefix into one [`Entry::Prefix`] each.
     pub fn delimiter(self, delimiter: impl Into<String>) -> Self {
-        Self { delimiter: Some(delimiter.into()), ..self }
+        Self { walk: Walk { delimiter: Some(delimiter.into()), ..self.walk }, ..self }
     }
 
     /// Includes or omits the values.
     pub fn values(self, has_values: bool) -> Self {
-        Self { has_values, page: ScanOptions { names_only: !has_values, ..self.page }, ..self }
+        let page = ScanOptions { names_only: !has_values, ..self.page };
+        Self { page, walk: Walk { has_values, ..self.walk }, ..self }
     }
 
-    /// Sets the most entries of a page, 1 to 10,000. A list in a transaction has only one page.
+    /// Sets the most entries of a page, 1 to 10,000. A list in a transaction has only one page; any other
+    /// goes on until its [total](ListOptions::total).
     pub fn limit(self, limit: u32) -> Self {
         Self { page: ScanOptions { limit: Some(limit), ..self.page }, ..self }
     }
@@ -105,27 +97,54 @@ impl ListOptions {
         Self { page: ScanOptions { cursor: Some(cursor.into()), ..self.page }, ..self }
     }
 
-    pub(super) fn in_transaction(&self, table: Option<&str>) -> ListJson {
-        let ScanOptions { prefix, from, to, limit, cursor, names_only, .. } = self.page.clone();
-        ListJson {
-            range: Names { prefix, from, to }.in_transaction(table),
-            reverse: self.order == ListOrder::Reverse,
-            limit,
-            values: if table.is_some() { !names_only } else { self.has_values },
-            order: (self.order == ListOrder::Ring).then_some("ring"),
-            delimiter: self.delimiter.clone(),
-            cursor,
-        }
+    /// Ends the list after this many entries, at least 1. No request asks for more. `None` lists all.
+    pub fn total(self, total: impl Into<Option<u32>>) -> Self {
+        Self { total: total.into(), ..self }
     }
 
-    /// Returns the path with the parameters that `page` does not have.
-    fn path(&self, table: Option<&str>) -> Path {
-        collection(table).query(&[
-            ("order", (self.order != ListOrder::Ring).then(|| "name".to_owned())),
-            flag("reverse", self.order == ListOrder::Reverse),
-            ("delimiter", self.delimiter.clone()),
-            flag("values", self.has_values),
-        ])
+    /// Begins behind this name or [group](Entry::Prefix), which need not exist: above it, or in reverse below
+    /// it. The list then goes by name. `None` and an empty name leave nothing out.
+    ///
+    /// ```no_run
+    /// # use quoring_client::{Client, ListOptions, ListOrder, Names};
+    /// # fn example(client: Client, last_shown: Option<&str>) {
+    /// let newest = ListOptions::new(&Names::prefix("chat/7/")).order(ListOrder::Reverse);
+    /// let page = client.list_keys(&newest.after(last_shown).total(20));
+    /// # }
+    /// ```
+    pub fn after<'a>(self, name: impl Into<Option<&'a str>>) -> Self {
+        Self { after: name.into().filter(|name| !name.is_empty()).map(str::to_owned), ..self }
+    }
+
+    /// Returns the names that remain [after](ListOptions::after) its start, which a condition on the list's
+    /// [digest](crate::RangeCondition::Digest) must repeat.
+    pub fn names(&self) -> Names {
+        let (_, ScanOptions { prefix, from, to, .. }) = self.one_page();
+        Names { prefix, from, to }
+    }
+
+    /// Returns the parameters of a list that takes one request.
+    fn one_page(&self) -> (Walk, ScanOptions) {
+        let limit = self.page.limit.into_iter().chain(self.total).min();
+        let (mut walk, mut page) = (self.walk.clone(), ScanOptions { limit, ..self.page.clone() });
+        if let Some(name) = &self.after {
+            walk.begin_after(name, &mut page);
+        }
+        (walk, page)
+    }
+
+    pub(super) fn in_transaction(&self, table: Option<&str>) -> ListJson {
+        let (Walk { order, delimiter, has_values }, page) = self.one_page();
+        let ScanOptions { prefix, from, to, limit, cursor, names_only, .. } = page;
+        ListJson {
+            range: Names { prefix, from, to }.in_transaction(table),
+            reverse: order == ListOrder::Reverse,
+            limit,
+            values: if table.is_some() { !names_only } else { has_values },
+            order: (order == ListOrder::Ring).then_some("ring"),
+            delimiter,
+            cursor,
+        }
     }
 }
 
@@ -261,14 +280,12 @@ impl Client {
         table: Option<&str>,
         options: &ListOptions,
     ) -> Scan<Entry<T>> {
-        self.scan(
-            options.path(table),
-            &options.page,
-            match options.order {
-                ListOrder::Reverse => |body| Ok(serde_json::from_slice::<PageJson<T>>(body)?.merge(true)),
-                _ => |body| Ok(serde_json::from_slice::<PageJson<T>>(body)?.merge(false)),
-            },
-        )
+        let read = match options.walk.order {
+            ListOrder::Reverse => |body: &[u8]| Ok(serde_json::from_slice::<PageJson<T>>(body)?.merge(true)),
+            _ => |body: &[u8]| Ok(serde_json::from_slice::<PageJson<T>>(body)?.merge(false)),
+        };
+        let scan = self.scan(collection(table), &options.page, read, Entry::name);
+        scan.along(options.walk.clone()).after(options.after.as_deref()).total(options.total)
     }
 
     /// Lists one page of flat keys.
@@ -285,9 +302,10 @@ impl Client {
     where
         T: Named + DeserializeOwned,
     {
-        let page: PageJson<T> =
-            self.json(Method::GET, self.paged(options.path(table), &options.page)).await?;
-        let (entries, next) = page.merge(options.order == ListOrder::Reverse);
+        let (walk, page) = options.one_page();
+        let path = self.paged(collection(table).query(&walk.parameters()), &page);
+        let page: PageJson<T> = self.json(Method::GET, path).await?;
+        let (entries, next) = page.merge(walk.order == ListOrder::Reverse);
         Ok(Page { entries, next })
     }
 

@@ -134,8 +134,7 @@ impl Client {
     pub fn list_locks(&self, prefix: &str) -> Scan<ListedLock> {
         let prefix = (!prefix.is_empty()).then(|| prefix.to_owned());
         let options = ScanOptions { prefix, ..ScanOptions::default() };
-        self.detached().scan(Path::new().segment("locks"), &options, |body| {
-            serde_json::from_slice(body).map(|Locks { locks, next }| (locks, next))
-        })
+        let read = |body: &[u8]| serde_json::from_slice(body).map(|Locks { locks, next }| (locks, next));
+        self.detached().scan(Path::new().segment("locks"), &options, read, |lock: &ListedLock| &lock.name)
     }
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{
     BatchOp, BatchReply, Client, Error, FailedItem, IDEMPOTENCY_KEY, Key, LockGuard, Lost, Names, Request,
     batch::{CellJson, parse_result},
-    listing::{RangeCondition, RangeJson},
+    listing::{Extent, RangeCondition, RowName},
     message::unique_number,
     value::ValueJson,
 };
@@ -34,9 +34,9 @@ enum Check {
         #[serde(flatten)]
         expected: Expected,
     },
-    Range {
+    Extent {
         #[serde(flatten)]
-        range: RangeJson,
+        extent: Extent,
         #[serde(flatten)]
         expected: Expected,
     },
@@ -92,21 +92,26 @@ impl Transaction {
 
     /// Adds a condition on a range of flat keys.
     pub fn if_keys(self, names: &Names, condition: RangeCondition) -> Self {
-        self.if_range(names.clone().in_transaction(None), condition)
+        self.if_extent(Extent::Range(names.clone().in_transaction(None)), condition)
     }
 
     /// Adds a condition on a range of the rows of a table.
     pub fn if_rows(self, table: &str, names: &Names, condition: RangeCondition) -> Self {
-        self.if_range(names.clone().in_transaction(Some(table)), condition)
+        self.if_extent(Extent::Range(names.clone().in_transaction(Some(table))), condition)
     }
 
-    pub(super) fn if_range(mut self, range: RangeJson, condition: RangeCondition) -> Self {
+    /// Adds a condition on a whole row, which involves only that row's shard. An empty row is a missing one.
+    pub fn if_row(self, table: &str, row: &str, condition: RangeCondition) -> Self {
+        self.if_extent(Extent::Row(RowName::new(table, row)), condition)
+    }
+
+    pub(super) fn if_extent(mut self, extent: Extent, condition: RangeCondition) -> Self {
         let expected = match condition {
             RangeCondition::Empty => Expected::Existence { exists: false },
             RangeCondition::NotEmpty => Expected::Existence { exists: true },
             RangeCondition::Digest(digest) => Expected::Digest { digest },
         };
-        self.conditions.push(Check::Range { range, expected });
+        self.conditions.push(Check::Extent { extent, expected });
         self
     }
 
@@ -160,7 +165,7 @@ struct Results {
 /// # Transactions
 impl Client {
     /// Applies all operations if all conditions hold, at one instant. Returns a result for each operation,
-    /// which is `None` if its cell is missing. Without writes, the results are a snapshot.
+    /// which is `None` if its cell or row is missing. Without writes, the results are a snapshot.
     ///
     /// After a failed condition ([`Error::is_precondition_failed`]) or a refused update
     /// ([`Error::is_refused`]), [`Error::failed`] names the item. [`Error::may_have_been_applied`] means that

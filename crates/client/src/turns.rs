@@ -22,7 +22,10 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::{home::process_id, listing::RangeJson};
+use crate::{
+    home::process_id,
+    listing::{RangeJson, RowName},
+};
 
 /// How often the youngest call looks whether its line stands still.
 const TURN_LOOK_INTERVAL: Duration = Duration::from_millis(50);
@@ -47,6 +50,7 @@ tokio::task_local! {
 pub(super) enum Subject {
     /// The table, the row and the column.
     Cell([String; 3]),
+    Row(RowName),
     Range(RangeJson),
 }
 

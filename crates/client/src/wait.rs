@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{
     Client, Error, Request, Response,
-    builder::ENDLESS_TIMEOUT,
+    connection::ENDLESS_TIMEOUT,
     retry::{FIRST_PAUSE, Rotation},
     url::Path,
 };

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use quoring_client::{
-    Client, Error, ListOptions, ListOrder, LockGuard, Names, Tx, TxPutOptions,
+    Client, Error, Key, LockGuard, Tx, TxPutOptions,
     serde_json::{Value, json},
 };
 use tokio::task::LocalSet;
 
-use super::{Command, Outcome, shown, unless_missing};
+use super::{Command, Outcome, rows::shown_columns, shown, shown_all, unless_missing};
 
 /// The function's own error.
 #[derive(Debug, thiserror::Error)]
@@ -54,36 +54,37 @@ async fn repeat(client: Client, command: Command, until: Instant) -> Outcome {
 async fn take_steps(client: &Client, tx: Tx, steps: &[Value], run: u64) -> Outcome<Vec<Value>> {
     let mut seen = Vec::new();
     for step in steps.iter().cloned().map(Command) {
-        let key = step.key();
+        let (key, table, row) = (step.key(), step.text("table"), step.text("row"));
         match step.text("do") {
             "get" => seen.push(json!(tx.get(key).await?.map(|got| shown(&got.bytes)))),
+            "get_many" => seen.push(shown_all(&tx.get_many(&step.keys()).await?)),
+            "row" => seen.push(json!(tx.row(table, row).await?.map(|row| shown_columns(&row.columns)))),
             "list" => {
-                let mut options = ListOptions::new(&Names::prefix(step.text("prefix"))).values(true);
-                if let Some(limit) = step.0["limit"].as_u64() {
-                    options = options.limit(limit.try_into()?);
-                }
-                if step.0["reverse"] == true {
-                    options = options.order(ListOrder::Reverse);
-                }
-                let keys = tx.list_keys(&options).await?;
+                let keys = tx.list_keys(&step.list_options()?).await?;
                 seen.push(
                     keys.iter().map(|it| json!([it.key, it.cell.bytes().as_deref().map(shown)])).collect(),
                 );
             }
             "put" if step.0["ttl"].is_null() => tx.put(key, step.value())?,
+            "put" if step.0["ttl"] == "keep" => {
+                tx.put_with(key, step.value(), &TxPutOptions::default().keep_ttl())?
+            }
             "put" => {
                 let ttl_ms = step.seconds("ttl").as_millis().try_into()?;
                 tx.put_with(key, step.value(), &TxPutOptions::default().ttl_ms(ttl_ms))?;
             }
             "delete" => tx.delete(key)?,
+            "delete_row" => tx.delete_row(table, row)?,
+            "put_cell" => tx.put(step.cell(), step.value())?,
+            "merge" => tx.merge(key, &step.0["patch"])?,
             "increment" => {
                 let number = tx.get(key).await?.map_or(Some(0), |got| got.number()).ok_or("no number")?;
                 tx.put(key, (number + 1).to_string().into())?;
             }
-            "outside" | "nested" if Some(run) > step.0["runs"].as_u64() => {}
+            "outside" | "outside_cell" | "nested" if Some(run) > step.0["runs"].as_u64() => {}
             "nested" => Box::pin(self::run(client, None, &step)).await.map(drop)?,
-            "outside" if step.0["value"].is_null() => unless_missing(client.delete(key).await).map(drop)?,
-            "outside" => client.put(key, step.value()).await.map(drop)?,
+            "outside" => write_outside(client, key, &step).await?,
+            "outside_cell" => write_outside(client, step.cell(), &step).await?,
             "stop_at" => {
                 let items = seen.last().and_then(Value::as_array).ok_or("no list")?;
                 if Some(items.len() as u64) >= step.0["count"].as_u64() {
@@ -96,4 +97,11 @@ async fn take_steps(client: &Client, tx: Tx, steps: &[Value], run: u64) -> Outco
         }
     }
     Ok(seen)
+}
+
+async fn write_outside(client: &Client, key: Key<'_>, step: &Command) -> Result<(), Error> {
+    match step.0["value"] {
+        Value::Null => unless_missing(client.delete(key).await).map(drop),
+        _ => client.put(key, step.value()).await.map(drop),
+    }
 }

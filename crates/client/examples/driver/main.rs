@@ -3,12 +3,14 @@
 
 mod functions;
 mod loads;
+mod rows;
 
 use std::{error::Error as StdError, sync::Arc, time::Duration};
 
 use quoring_client::{
-    BatchOp, Bytes, Client, Condition, Entry, Error, Key, ListOptions, LockGuard, Message, Mirror, Names,
-    Observer, PutOptions, Registration, Transaction, Watch, WatchEvent, WatchOptions,
+    BatchOp, Bytes, Client, Condition, Entry, Error, GetResponse, Key, ListOptions, ListOrder, LockGuard,
+    Message, Mirror, Named, Names, Observer, PutOptions, Registration, Scan, Transaction, Watch, WatchEvent,
+    WatchOptions,
     serde_json::{self, Value, json},
 };
 use tokio::task::JoinSet;
@@ -43,14 +45,49 @@ impl Command {
     }
 
     fn key(&self) -> Key<'_> {
-        let name = |index: usize| self.0["key"][index].as_str().unwrap_or_default();
-        self.0["key"].as_str().map_or_else(|| Key::cell(name(0), name(1), name(2)), Key::Flat)
+        key_in(&self.0["key"])
+    }
+
+    fn keys(&self) -> Vec<Key<'_>> {
+        self.0["keys"].as_array().into_iter().flatten().map(key_in).collect()
+    }
+
+    fn cell(&self) -> Key<'_> {
+        Key::cell(self.text("table"), self.text("row"), self.text("column"))
+    }
+
+    fn list_options(&self) -> Outcome<ListOptions> {
+        let order = if self.0["reverse"] == true { ListOrder::Reverse } else { ListOrder::Name };
+        let total = self.0["limit"].as_i64().map(u32::try_from).transpose()?;
+        let options = ListOptions::new(&Names::prefix(self.text("prefix"))).values(true).order(order);
+        Ok(options.after(self.0["after"].as_str()).total(total))
     }
 
     /// Returns the value, in which each character stands for a byte.
     fn value(&self) -> Bytes {
-        self.text("value").chars().map(|character| character as u8).collect()
+        bytes_in(self.text("value"))
     }
+}
+
+fn key_in(json: &Value) -> Key<'_> {
+    let name = |index: usize| json[index].as_str().unwrap_or_default();
+    json.as_str().map_or_else(|| Key::cell(name(0), name(1), name(2)), Key::Flat)
+}
+
+fn bytes_in(text: &str) -> Bytes {
+    text.chars().map(|character| character as u8).collect()
+}
+
+fn shown_all(found: &[Option<GetResponse>]) -> Value {
+    found.iter().map(|got| got.as_ref().map(|got| shown(&got.bytes))).collect()
+}
+
+async fn names_in<T: Named>(mut list: Scan<Entry<T>>) -> Result<Vec<String>, Error> {
+    let mut names = Vec::new();
+    while let Some(entry) = list.next().await? {
+        names.push(entry.name().to_owned());
+    }
+    Ok(names)
 }
 
 fn shown(bytes: &[u8]) -> String {
@@ -117,14 +154,9 @@ impl Driver {
                     Transaction::new().if_version(key, version).then(BatchOp::put(key, command.value()));
                 json!(client.transact(&swap).await?[0].as_ref().map(|reply| reply.version.to_string()))
             }
-            "list" => {
-                let options = ListOptions::new(&Names::prefix(command.text("prefix"))).values(true);
-                let (mut list, mut names) = (client.list_keys(&options), Vec::new());
-                while let Some(entry) = list.next().await? {
-                    names.push(Entry::name(&entry).to_owned());
-                }
-                json!(names)
-            }
+            "get_many" => shown_all(&client.get_many(&command.keys()).await?),
+            "list" => json!(names_in(client.list_keys(&command.list_options()?)).await?),
+            "write_row" | "rows" | "row_batch" | "row_txn" => rows::run(client, command).await?,
             "rest_of_tour" => rest_of_tour(client, command.text("key")).await?,
             _ => loads::run(client, command).await?,
         })
@@ -208,8 +240,10 @@ fn kind_of(error: &Error) -> &'static str {
         _ if error.may_have_been_applied() => "OutcomeUnknown",
         _ if error.is_gone() => "LockLost",
         _ if error.is_transient() => "Unavailable",
+        _ if error.is_invalid() => "BadInput",
         Some(401) => "Unauthorized",
         Some(403) => "Forbidden",
+        Some(409) => "Refused",
         Some(412) => "Conflict",
         Some(423) => "Locked",
         Some(_) => "QuoringError",

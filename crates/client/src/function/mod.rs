@@ -1,6 +1,9 @@
 //! Transaction functions: the client records what a function reads, buffers what it writes, and commits the
 //! writes on the condition that the reads still hold.
 
+mod merge;
+mod names;
+mod ranges;
 mod reads;
 mod rivalry;
 mod runs;

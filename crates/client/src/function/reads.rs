@@ -2,84 +2,35 @@
 
 use std::collections::BTreeMap;
 
-use quoring_api::{
-    command::{KV_COLUMN, KV_TABLE, Version},
-    names::NameRange,
-};
+use quoring_api::{command::Version, names::NameRange};
 
+use super::{
+    names::{CellName, Span},
+    writes::Writes,
+};
 use crate::{
-    BatchReply, Key, RangeCondition, Transaction,
-    listing::{ListJson, RangeJson},
+    BatchReply, RangeCondition, Transaction,
+    listing::{Extent, ListJson, RowName},
     turns::Subject,
 };
 
-/// The one name of a cell that both forms of a [`Key`] may stand for.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct CellName {
-    table: String,
-    pub(super) row: String,
-    pub(super) column: String,
+/// The read of a range or of a row.
+#[derive(Debug)]
+pub(super) struct Listed {
+    pub(super) extent: Extent,
+    pub(super) condition: RangeCondition,
+    /// The part of the extent that the read has reached.
+    pub(super) span: Span,
+    pub(super) has_values: bool,
 }
 
-impl CellName {
-    pub(super) fn of(key: Key<'_>) -> Self {
-        let (table, row, column) = match key {
-            Key::Flat(key) => (KV_TABLE, key, KV_COLUMN),
-            Key::Cell { table, row, column } => (table, row, column),
-        };
-        Self { table: table.into(), row: row.into(), column: column.into() }
-    }
-
-    pub(super) fn key(&self) -> Key<'_> {
-        if self.is_flat() { Key::Flat(&self.row) } else { Key::cell(&self.table, &self.row, &self.column) }
-    }
-
+impl Listed {
     fn subject(&self) -> Subject {
-        Subject::Cell([&self.table, &self.row, &self.column].map(String::clone))
+        match &self.extent {
+            Extent::Range(range) => Subject::Range(range.clone()),
+            Extent::Row(row) => Subject::Row(row.clone()),
+        }
     }
-
-    fn is_flat(&self) -> bool {
-        self.table == KV_TABLE && self.column == KV_COLUMN
-    }
-}
-
-/// The cells of some rows of a table, or else some flat keys.
-#[derive(Debug)]
-pub(super) struct Span {
-    pub(super) table: Option<String>,
-    pub(super) names: NameRange,
-}
-
-impl Span {
-    fn contains(&self, cell: &CellName) -> bool {
-        self.table.as_ref().map_or_else(|| cell.is_flat(), |table| *table == cell.table)
-            && self.names.contains(&cell.row)
-    }
-
-    fn intersect(&self, other: &Self) -> Option<NameRange> {
-        self.names.intersect(&other.names).filter(|_| self.table == other.table)
-    }
-
-    /// Returns the entries of its cells.
-    pub(super) fn among<'a, V>(
-        &'a self,
-        cells: &'a BTreeMap<CellName, V>,
-    ) -> impl Iterator<Item = (&'a CellName, &'a V)> {
-        let table = self.table.as_deref().unwrap_or(KV_TABLE);
-        cells
-            .range(CellName::of(Key::cell(table, &self.names.from, ""))..)
-            .take_while(move |(cell, _)| cell.table == table && self.names.contains(&cell.row))
-            .filter(move |(cell, _)| self.contains(cell))
-    }
-}
-
-#[derive(Debug)]
-struct Listed {
-    bounds: RangeJson,
-    digest: String,
-    /// The part of the bounds that the list has reached.
-    span: Span,
-    has_values: bool,
 }
 
 /// Two reads have shown different states of a cell.
@@ -107,6 +58,13 @@ impl Reads {
         self.present.get(cell).map_or_else(|| self.version(cell).is_some(), |known| known.bytes.is_some())
     }
 
+    /// Returns whether all columns of a row are known, with their values.
+    pub(super) fn knows_row(&self, row: &RowName) -> bool {
+        let span = Span::of_row(row);
+        self.lists.iter().any(|list| list.span.intersect(&span).is_some())
+            && span.among(&self.present).all(|(_, known)| known.bytes.is_some())
+    }
+
     /// Returns the names with which a list of `span` begins, as far as an earlier list has read them.
     pub(super) fn known_start(&self, span: &Span, list: &ListJson) -> Option<NameRange> {
         let suitable = self.lists.iter().filter(|known| known.has_values || !list.values);
@@ -130,15 +88,13 @@ impl Reads {
         Ok(())
     }
 
-    /// Notes that `span` has exactly these cells.
+    /// Notes that the span of a read has exactly these cells.
     pub(super) fn note_list(
         &mut self,
-        list: ListJson,
-        digest: String,
-        span: Span,
+        list: Listed,
         cells: Vec<(CellName, BatchReply)>,
     ) -> Result<(), Contradiction> {
-        let count = cells.len();
+        let (count, span) = (cells.len(), &list.span);
         cells.into_iter().try_for_each(|(cell, found)| self.note(cell, Some(found)))?;
         if span.among(&self.present).count() != count {
             return Err(Contradiction);
@@ -146,9 +102,9 @@ impl Reads {
         // The digest now stands for these reads, which would otherwise count twice against the limits.
         self.single.retain(|cell, _| !span.contains(cell));
         self.lists.retain(|old| {
-            (old.has_values && !list.values) || old.span.intersect(&span).as_ref() != Some(&old.span.names)
+            (old.has_values && !list.has_values) || old.span.intersect(span).as_ref() != Some(&old.span.names)
         });
-        self.lists.push(Listed { bounds: list.range, digest, span, has_values: list.values });
+        self.lists.push(list);
         Ok(())
     }
 
@@ -164,17 +120,17 @@ impl Reads {
     }
 
     /// Returns the subjects of the conditions that a commit of these writes makes false.
-    pub(super) fn changed_by<V>(&self, writes: &BTreeMap<CellName, V>) -> Vec<Subject> {
-        let cells = writes.keys().filter(|cell| self.single.contains_key(*cell)).map(CellName::subject);
-        let lists = self.lists.iter().filter(|list| list.span.among(writes).next().is_some());
-        cells.chain(lists.map(|list| Subject::Range(list.bounds.clone()))).collect()
+    pub(super) fn changed_by(&self, writes: &Writes) -> Vec<Subject> {
+        let cells = self.single.keys().filter(|cell| writes.changes(cell)).map(CellName::subject);
+        let lists = self.lists.iter().filter(|list| writes.changes_any(&list.span));
+        cells.chain(lists.map(Listed::subject)).collect()
     }
 
     /// Returns the subject of the condition with this index.
     pub(super) fn subject(&self, index: usize) -> Option<Subject> {
         match self.single.keys().nth(index) {
             Some(cell) => Some(cell.subject()),
-            None => Some(Subject::Range(self.lists.get(index - self.single.len())?.bounds.clone())),
+            None => self.lists.get(index - self.single.len()).map(Listed::subject),
         }
     }
 
@@ -183,8 +139,7 @@ impl Reads {
             transaction = transaction.if_version(cell.key(), *version);
         }
         for list in &self.lists {
-            transaction =
-                transaction.if_range(list.bounds.clone(), RangeCondition::Digest(list.digest.clone()));
+            transaction = transaction.if_extent(list.extent.clone(), list.condition.clone());
         }
         transaction
     }

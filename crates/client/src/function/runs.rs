@@ -139,10 +139,7 @@ impl Client {
         let conditions =
             || reads.add_conditions(fence.into_iter().fold(Transaction::new(), Transaction::if_held));
         if has_succeeded && failure.is_none() && !writes.is_empty() {
-            let mut commit = conditions();
-            for (cell, pending) in writes {
-                commit = pending.into_operations(cell.key()).fold(commit, Transaction::then);
-            }
+            let commit = writes.into_operations().into_iter().fold(conditions(), Transaction::then);
             match self.transact(&commit).await {
                 Ok(_) => return Ok(()),
                 // The shard records this verdict under the commit's key, so it holds for every attempt.

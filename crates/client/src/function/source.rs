@@ -7,19 +7,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quoring_api::transaction::MAX_TXN_ITEMS;
 
-use super::reads::CellName;
-use crate::{BatchOp, BatchReply, Client, Error, Transaction, listing::ListJson};
+use super::names::CellName;
+use crate::{BatchOp, BatchReply, Client, Error, Transaction};
 
-/// The most ranges that a node accepts in a transaction.
+/// The most ranges and rows that a node accepts in a transaction.
 pub(super) const MAX_FUNCTION_LISTS: usize = 100;
 
 /// What was fetched for a run, and what the run has asked for.
 #[derive(Debug, Default)]
 pub(super) struct Source {
     cells: BTreeMap<CellName, Option<BatchReply>>,
-    lists: Vec<(ListJson, Option<BatchReply>)>,
+    /// The reads of ranges and of rows.
+    lists: Vec<(BatchOp, Option<BatchReply>)>,
     pub(super) asked_cells: BTreeSet<CellName>,
-    asked_lists: Vec<ListJson>,
+    asked_lists: Vec<BatchOp>,
     requests: usize,
     uses_fetched: bool,
 }
@@ -36,8 +37,8 @@ impl Source {
         self.count(cells.iter().map(|cell| self.cells.get(cell).cloned()).collect())
     }
 
-    /// Does the same for a list.
-    pub(super) fn list(&mut self, list: &ListJson) -> Option<Vec<Option<BatchReply>>> {
+    /// Does the same for the read of a range or a row.
+    pub(super) fn list(&mut self, list: &BatchOp) -> Option<Vec<Option<BatchReply>>> {
         self.asked_lists.push(list.clone());
         self.count(self.lists.iter().find(|(known, _)| known == list).map(|(_, reply)| vec![reply.clone()]))
     }
@@ -67,8 +68,7 @@ impl Source {
         }
         let request = {
             let gets = asked_cells.iter().map(|cell| BatchOp::get(cell.key()));
-            gets.chain(asked_lists.iter().cloned().map(BatchOp::list))
-                .fold(Transaction::new(), Transaction::then)
+            gets.chain(asked_lists.iter().cloned()).fold(Transaction::new(), Transaction::then)
         };
         let mut replies = match client.transact(&request).await {
             Ok(replies) => replies.into_iter(),

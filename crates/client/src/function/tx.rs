@@ -1,34 +1,25 @@
 //! The handle through which a function reads and writes.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use bytes::Bytes;
-use quoring_api::{
-    command::KV_COLUMN,
-    error::Outcome,
-    names::{NameRange, after_name},
-    transaction::MAX_TXN_ITEMS,
-};
+use quoring_api::transaction::MAX_TXN_ITEMS;
+use serde_json::Value;
 use tokio::task::coop::consume_budget;
 
 use super::{
-    reads::{CellName, Contradiction, Reads, Span},
-    source::{MAX_FUNCTION_LISTS, Source},
-    writes::{Pending, TxPutOptions, Update},
+    names::CellName,
+    reads::Reads,
+    source::Source,
+    writes::{Change, TxPutOptions, Writes},
 };
 use crate::{
-    BatchOp, BatchReply, Client, Column, Consistency, Error, GetResponse, Key, ListOptions, ListedKey,
-    Listing, Row, Transaction, listing::ListJson, value::now_ms,
+    BatchOp, BatchReply, Bounds, Client, Consistency, Error, GetResponse, Key, Transaction, data::UNTYPED,
+    listing::RowName, value::now_ms,
 };
-
-/// The highest limit that a node accepts for a list.
-const MAX_FUNCTION_LIST_ITEMS: usize = 10_000;
-
-/// What a plain get reports for a value that was stored without a type.
-const UNTYPED: &str = "application/octet-stream";
 
 /// The store, as one run of a [transaction function](Client::transact_with) sees it.
 ///
@@ -37,7 +28,7 @@ const UNTYPED: &str = "application/octet-stream";
 /// nothing. Clones belong to the same run, and fail once it has ended.
 #[derive(Debug, Clone)]
 pub struct Tx {
-    client: Client,
+    pub(super) client: Client,
     /// `None` after the run.
     run: Arc<Mutex<Option<Run>>>,
 }
@@ -47,7 +38,7 @@ pub struct Tx {
 pub(super) struct Run {
     pub(super) source: Source,
     pub(super) reads: Reads,
-    pub(super) writes: BTreeMap<CellName, Pending>,
+    pub(super) writes: Writes,
     /// The first error of a call, which the function may have ignored.
     pub(super) failure: Option<Error>,
 }
@@ -64,9 +55,7 @@ impl Tx {
         consume_budget().await;
         let cells: Vec<_> = keys.iter().copied().map(CellName::of).collect();
         let unknown = self.with_run(|run| {
-            let is_unknown = |cell: &&CellName| {
-                run.writes.get(*cell).is_none_or(Pending::needs_stored_value) && !run.reads.knows(cell)
-            };
+            let is_unknown = |cell: &&CellName| run.writes.needs_stored(cell) && !run.reads.knows(cell);
             let unknown = Vec::from_iter(cells.iter().filter(is_unknown).cloned().collect::<BTreeSet<_>>());
             if run.reads.conditions_with(&unknown) > MAX_TXN_ITEMS {
                 return Err(self
@@ -89,24 +78,9 @@ impl Tx {
                 Ok(())
             })?;
         }
-        let shown = |mut cell: BatchReply| {
-            cell.content_type.get_or_insert_with(|| UNTYPED.to_owned());
-            GetResponse::of(cell)
-        };
-        self.with_run(|run| cells.iter().map(|cell| Ok(self.view(run, cell)?.map(shown))).collect())
-    }
-
-    /// Lists flat keys by name. The [limit](ListOptions::limit) is that of the whole list, and the function
-    /// does not depend on the names beyond it. Delimiters, cursors and the ring's order are refused.
-    pub async fn list_keys(&self, options: &ListOptions) -> Result<Vec<ListedKey>, Error> {
-        let rows = self.list(options.in_transaction(None)).await?;
-        let key = |mut row: Row| Some(ListedKey { cell: row.columns.remove(KV_COLUMN)?, key: row.row });
-        Ok(rows.into_iter().filter_map(key).collect())
-    }
-
-    /// Works as [`Tx::list_keys`] for the rows of a table. The table need not exist.
-    pub async fn list_rows(&self, table: &str, options: &ListOptions) -> Result<Vec<Row>, Error> {
-        self.list(options.in_transaction(Some(table))).await
+        self.with_run(|run| {
+            cells.iter().map(|cell| Ok(self.view(run, cell)?.map(GetResponse::typed))).collect()
+        })
     }
 
     /// Writes a cell. If the function has read or put it before, it keeps its TTL and its lease.
@@ -119,31 +93,58 @@ impl Tx {
         self.with_run(|run| {
             let cell = CellName::of(key);
             let is_read_as_present = run.reads.present.contains_key(&cell);
-            run.writes.entry(cell).or_default().put(value, options, is_read_as_present);
+            run.writes.put(cell, value, options, is_read_as_present);
             Ok(())
         })
     }
 
     /// Removes a cell, which need not exist.
     pub fn delete(&self, key: Key<'_>) -> Result<(), Error> {
-        self.write(key, Pending::delete)
+        self.write(|writes| writes.delete(CellName::of(key)))
+    }
+
+    /// Removes all columns of a row, which need not exist. This does not read the row, so it causes no
+    /// conflict.
+    pub fn delete_row(&self, table: &str, row: &str) -> Result<(), Error> {
+        self.write(|writes| writes.delete_row(RowName::new(table, row)))
     }
 
     /// Adds to a number, as [`Client::add`] does. This does not read the cell, so it causes no conflict.
     pub fn add(&self, key: Key<'_>, by: i64) -> Result<(), Error> {
-        self.write(key, |pending| pending.updates.push(Update::Add(by)))
+        self.add_with(key, by, Bounds::default(), None)
+    }
+
+    /// Works as [`Tx::add`]. If the sum breaks a bound, the transaction [is refused](Error::is_refused). The
+    /// TTL, in milliseconds, applies only to a new cell.
+    pub fn add_with(&self, key: Key<'_>, by: i64, bounds: Bounds, ttl_ms: Option<u64>) -> Result<(), Error> {
+        self.write(|writes| writes.update(CellName::of(key), Change::Add { by, bounds }, ttl_ms))
     }
 
     /// Appends to a value, as [`Client::append`] does. This does not read the cell either.
     pub fn append(&self, key: Key<'_>, bytes: Bytes) -> Result<(), Error> {
-        self.write(key, |pending| pending.updates.push(Update::Append(bytes)))
+        self.append_with(key, bytes, None)
+    }
+
+    /// Works as [`Tx::append`]. The TTL, in milliseconds, applies only to a new cell.
+    pub fn append_with(&self, key: Key<'_>, bytes: Bytes, ttl_ms: Option<u64>) -> Result<(), Error> {
+        self.write(|writes| writes.update(CellName::of(key), Change::Append(bytes), ttl_ms))
+    }
+
+    /// Applies a JSON merge patch, as [`Client::merge`] does. This does not read the cell either.
+    pub fn merge(&self, key: Key<'_>, patch: &Value) -> Result<(), Error> {
+        self.merge_with(key, patch, None)
+    }
+
+    /// Works as [`Tx::merge`]. The TTL, in milliseconds, applies only to a new cell.
+    pub fn merge_with(&self, key: Key<'_>, patch: &Value, ttl_ms: Option<u64>) -> Result<(), Error> {
+        self.write(|writes| writes.update(CellName::of(key), Change::Merge(patch.clone()), ttl_ms))
     }
 
     /// Reads a cell and sets its TTL, in milliseconds; `None` removes it. Returns whether the cell exists.
     pub async fn touch(&self, key: Key<'_>, ttl_ms: Option<u64>) -> Result<bool, Error> {
         let exists = self.get(key).await?.is_some();
         if exists {
-            self.write(key, |pending| pending.touch = Some(ttl_ms))?;
+            self.write(|writes| writes.touch(CellName::of(key), ttl_ms))?;
         }
         Ok(exists)
     }
@@ -162,7 +163,7 @@ impl Tx {
     }
 
     /// Takes a step of a run that has neither ended nor failed. Every error of a call must come from here.
-    fn with_run<T>(&self, step: impl FnOnce(&mut Run) -> Result<T, Error>) -> Result<T, Error> {
+    pub(super) fn with_run<T>(&self, step: impl FnOnce(&mut Run) -> Result<T, Error>) -> Result<T, Error> {
         let mut run = self.lock();
         let run =
             run.as_mut().ok_or_else(|| self.invalid("this run of the transaction function has ended"))?;
@@ -172,40 +173,25 @@ impl Tx {
         step(run).inspect_err(|error| run.failure = Some(error.clone()))
     }
 
-    fn write(&self, key: Key<'_>, change: impl FnOnce(&mut Pending)) -> Result<(), Error> {
+    fn write(&self, change: impl FnOnce(&mut Writes)) -> Result<(), Error> {
         self.with_run(|run| {
-            change(run.writes.entry(CellName::of(key)).or_default());
+            change(&mut run.writes);
             Ok(())
         })
     }
 
-    fn invalid(&self, why: impl Into<String>) -> Error {
+    pub(super) fn invalid(&self, why: impl Into<String>) -> Error {
         Error::invalid(self.client.server(), why.into())
     }
 
-    fn contradiction(&self) -> Error {
+    pub(super) fn contradiction(&self) -> Error {
         Error::conflict(self.client.server(), "another write has changed what the function has read".into())
     }
 
     /// Returns a cell as the run sees it.
-    fn view(&self, run: &Run, cell: &CellName) -> Result<Option<BatchReply>, Error> {
-        let stored = run.reads.present.get(cell);
-        let Some(pending) = run.writes.get(cell) else { return Ok(stored.cloned()) };
-        pending.applied_to(stored).map_err(|why| Error::refused(self.client.server(), &cell.row, why))
-    }
-
-    /// Returns the rows of a span that has been listed, as the run sees them, in ascending order.
-    fn view_rows(&self, run: &Run, span: &Span, has_values: bool) -> Result<Vec<Row>, Error> {
-        let stored = span.among(&run.reads.present).map(|(cell, _)| cell);
-        let names: BTreeSet<_> = stored.chain(span.among(&run.writes).map(|(cell, _)| cell)).collect();
-        let mut rows = BTreeMap::<String, BTreeMap<String, Column>>::new();
-        for name in names {
-            let Some(cell) = self.view(run, name)? else { continue };
-            rows.entry(name.row.clone())
-                .or_default()
-                .insert(name.column.clone(), cell.into_column(has_values));
-        }
-        Ok(rows.into_iter().map(|(row, columns)| Row { row, columns, too_large: false }).collect())
+    pub(super) fn view(&self, run: &Run, cell: &CellName) -> Result<Option<BatchReply>, Error> {
+        let shown = run.writes.applied_to(cell, run.reads.present.get(cell));
+        shown.map_err(|why| Error::refused(self.client.server(), &cell.row, why))
     }
 
     async fn fetch(&self, cells: &[CellName]) -> Result<Vec<Option<BatchReply>>, Error> {
@@ -226,88 +212,5 @@ impl Tx {
             Err(error) if error.is_not_found() => Ok(vec![None]),
             Err(error) => Err(error),
         }
-    }
-
-    /// Walks through a range part by part, and fetches the parts that no earlier list has read.
-    async fn list(&self, mut list: ListJson) -> Result<Vec<Row>, Error> {
-        consume_budget().await;
-        self.with_run(|_| self.check(&list))?;
-        let (limit, mut rows) = (list.limit.map_or(usize::MAX, |limit| limit as usize), Vec::new());
-        while let Some(names) = list.range.names().filter(|_| rows.len() < limit) {
-            let rest = Span { table: list.range.table.clone(), names };
-            let Some(names) = self.with_run(|run| Ok(run.reads.known_start(&rest, &list)))? else {
-                Box::pin(self.fetch_list(list.clone(), rest, rows.len())).await?;
-                continue;
-            };
-            let part = Span { table: rest.table, names };
-            let found = self.with_run(|run| self.view_rows(run, &part, list.values))?;
-            let is_last = part.names == rest.names;
-            if list.reverse {
-                rows.extend(found.into_iter().rev());
-                list.range.to = Some(part.names.from);
-            } else {
-                rows.extend(found);
-                list.range.from = part.names.to;
-            }
-            if is_last {
-                break;
-            }
-        }
-        rows.truncate(limit);
-        Ok(rows)
-    }
-
-    /// Refuses what a node would refuse, since a list may need no request.
-    fn check(&self, list: &ListJson) -> Result<(), Error> {
-        if list.order.is_some() || list.delimiter.is_some() || list.cursor.is_some() {
-            return Err(self.invalid("a list in a transaction is by name, without a delimiter or a cursor"));
-        }
-        if list.limit.is_some_and(|limit| limit == 0 || limit as usize > MAX_FUNCTION_LIST_ITEMS) {
-            return Err(self.invalid(format!("the limit of a list is from 1 to {MAX_FUNCTION_LIST_ITEMS}")));
-        }
-        Ok(())
-    }
-
-    /// Reads the start of the rest of a list, which has `listed` items so far.
-    async fn fetch_list(&self, mut list: ListJson, rest: Span, listed: usize) -> Result<(), Error> {
-        let deleted = self.with_run(|run| {
-            if run.reads.list_count() >= MAX_FUNCTION_LISTS {
-                return Err(self.invalid(format!("a transaction reads at most {MAX_FUNCTION_LISTS} ranges")));
-            }
-            Ok(rest.among(&run.writes).filter(|(_, pending)| pending.is_deleted()).count())
-        })?;
-        list.limit =
-            list.limit.map(|limit| (limit as usize - listed + deleted).min(MAX_FUNCTION_LIST_ITEMS) as u32);
-        let replies = match self.with_run(|run| Ok(run.source.list(&list)))? {
-            Some(fetched) => Ok(fetched),
-            None => self.client.transact(&Transaction::new().then(BatchOp::list(list.clone()))).await,
-        };
-        self.with_run(|run| {
-            let incomplete =
-                || Error::unexpected_response(self.client.server(), "an incomplete list", Outcome::None);
-            let listing = replies?.pop().flatten().and_then(|reply| reply.listing);
-            let Listing { keys, rows, digest, more } = *listing.ok_or_else(incomplete)?;
-            let mut cells = Vec::new();
-            for ListedKey { key, cell } in keys {
-                cells.push((CellName::of(Key::Flat(&key)), BatchReply::of(cell)));
-            }
-            let table = rest.table.as_deref().unwrap_or_default();
-            for Row { row, columns, too_large } in rows {
-                if too_large {
-                    return Err(incomplete());
-                }
-                for (column, cell) in columns {
-                    cells.push((CellName::of(Key::cell(table, &row, &column)), BatchReply::of(cell)));
-                }
-            }
-            let reached = match cells.last().filter(|_| more) {
-                Some((last, _)) if list.reverse => NameRange { from: last.row.clone(), to: None },
-                Some((last, _)) => NameRange { from: String::new(), to: Some(after_name(&last.row)) },
-                None => NameRange::default(),
-            };
-            let span =
-                Span { names: rest.names.intersect(&reached).ok_or_else(incomplete)?, table: rest.table };
-            run.reads.note_list(list, digest, span, cells).map_err(|Contradiction| self.contradiction())
-        })
     }
 }

@@ -20,11 +20,11 @@ enum Own {
     Store(#[from] Error),
 }
 
-fn applied(count: usize) -> Answer {
+pub(super) fn applied(count: usize) -> Answer {
     ok(json!({ "results": vec![json!({ "status": 200, "version": 18 }); count] }))
 }
 
-fn conflict() -> Answer {
+pub(super) fn conflict() -> Answer {
     let mut body = problem(412);
     body["failed"] = json!({ "in": "if", "index": 0 });
     (412, None, body.to_string())
@@ -41,16 +41,16 @@ fn both() -> Answer {
     ok(json!({ "results": vec![json!({ "status": 200, "version": 17, "value": "2" }); 2] }))
 }
 
-fn everything() -> ListOptions {
+pub(super) fn everything() -> ListOptions {
     ListOptions::new(&Names::all()).values(true)
 }
 
-fn last_body(log: &Log) -> Value {
+pub(super) fn last_body(log: &Log) -> Value {
     serde_json::from_slice(&log.lock().unwrap().last().unwrap().body).unwrap()
 }
 
 /// Runs a function against a script, of which it must use every answer once.
-async fn play<T, F>(answers: &[Answer], function: impl FnMut(Tx) -> F) -> (Result<T, Error>, Log)
+pub(super) async fn play<T, F>(answers: &[Answer], function: impl FnMut(Tx) -> F) -> (Result<T, Error>, Log)
 where
     F: Future<Output = Result<T, Error>>,
 {
