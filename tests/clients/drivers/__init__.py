@@ -3,7 +3,7 @@
 A command has a `call` and its arguments. An answer has a `result`, or else an `error` and a `text`. Versions, tokens
 and sums are decimal strings. In a value, each character stands for a byte. Times are seconds.
 
-    connect     servers (or else the variables), timeout, token_file, discover; it ends all that the last client had
+    connect     servers (or else the variables), timeout, token_file, discover, max_connections; it ends the last client
     get, put, delete, add, swap
     get_many    keys: returns a list of value or null
     list        prefix, and perhaps limit, after and reverse: returns the keys
@@ -13,6 +13,8 @@ and sums are decimal strings. In a value, each character stands for a byte. Time
     row_txn     table, row, exists: the same in one plain transaction, with that condition on the row
     transact    steps, fenced (on the held lock); the timeout of `connect` is its deadline
     crowd       functions, seconds: a caller repeats each list of steps; returns the runs of each call, or null
+    mix         calls: starts each {steps, and perhaps after, timeout} after `after` seconds, with its own timeout;
+                returns its runs, and perhaps its error and text
     watch, next_event, mirror, mirrored
     register, registered, unregister
     lock, fenced_put, until_lost, unlock, campaign, observe
@@ -33,6 +35,8 @@ number, and `seen`, which is the list that the function has returned.
     increment   key: gets a decimal number, 0 if it is absent, and puts the next one
     outside     key, value, runs: in the first `runs` runs, a plain put of the client, or a plain delete for null
     outside_cell  table, row, column, value, runs: as `outside`, for a cell
+    outside_add   key, runs: as `outside`, with a plain add of 1
+    sleep       seconds
     nested      steps, runs: in the first `runs` runs, a further function
     stop_at     count: returns if the last of `seen` has at least so many items
     compare     fails with the function's own error, `Unequal`, if the last two of `seen` differ

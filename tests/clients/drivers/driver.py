@@ -28,6 +28,17 @@ async def every(items):
     return [*items] if IS_BLOCKING else [item async for item in items]
 
 
+async def sleep(seconds):
+    await done((time.sleep if IS_BLOCKING else asyncio.sleep)(seconds))
+
+
+async def at_once(act, arguments):
+    if not IS_BLOCKING:
+        return await asyncio.gather(*map(act, arguments))
+    with ThreadPoolExecutor(len(arguments)) as pool:
+        return [*pool.map(lambda argument: finish(act(argument)), arguments)]
+
+
 def named(key):
     return key if isinstance(key, str) else tuple(key)
 
@@ -101,12 +112,13 @@ class Driver:
         found, _ = await done(self.db.txn(condition, ops.row(table, row), ops.delete_row(table, row)))
         return found and shown_columns(found.columns)
 
-    async def transact(self, steps, fenced=False):
-        runs = 0
+    async def transact(self, steps, fenced=False, timeout=None, outcome=None):
+        runs, outcome = 0, {} if outcome is None else outcome
 
         async def function(tx):
             nonlocal runs
             runs, seen = runs + 1, []
+            outcome["runs"] = runs
             for step in steps:
                 key, value = named(step.get("key", "")), step.get("value")
                 if "column" in step:
@@ -136,6 +148,10 @@ class Driver:
                         tx.put(key, str(entry.number + 1 if entry else 1))
                     case "outside" | "outside_cell" if runs <= step["runs"]:
                         await (self.delete(key) if value is None else self.put(key, value))
+                    case "outside_add" if runs <= step["runs"]:
+                        await self.add(key, 1)
+                    case "sleep":
+                        await sleep(step["seconds"])
                     case "nested" if runs <= step["runs"]:
                         await self.transact(step["steps"])
                     case "stop_at" if len(seen[-1]) >= step["count"]:
@@ -145,7 +161,8 @@ class Driver:
             return seen
 
         owner = self.held if fenced else self.db
-        seen = await done(owner.transact((lambda tx: finish(function(tx))) if IS_BLOCKING else function))
+        adapted = (lambda tx: finish(function(tx))) if IS_BLOCKING else function
+        seen = await done(owner.transact(adapted, timeout=timeout))
         return {"runs": runs, "seen": seen}
 
     async def crowd(self, functions, seconds=0):
@@ -160,10 +177,19 @@ class Driver:
                     runs.append(None)
             return runs
 
-        if not IS_BLOCKING:
-            return await asyncio.gather(*map(repeat, functions))
-        with ThreadPoolExecutor(len(functions)) as pool:
-            return [*pool.map(lambda steps: finish(repeat(steps)), functions)]
+        return await at_once(repeat, functions)
+
+    async def mix(self, calls):
+        async def play(call):
+            outcome = {"runs": 0}
+            await sleep(call.get("after", 0))
+            try:
+                await self.transact(call["steps"], timeout=call.get("timeout"), outcome=outcome)
+            except quoring.QuoringError as error:
+                outcome |= {"error": type(error).__name__, "text": str(error)}
+            return outcome
+
+        return await at_once(play, calls)
 
     async def watch(self, prefix):
         self.events = self.db.watch(prefix)
