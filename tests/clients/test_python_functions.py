@@ -259,6 +259,20 @@ class Recipes(WithClient):
         self.assertEqual((recipes.follow(self.db, code), self.db.row("links", code)), (None, None))
         self.assertEqual([len(page) for page in self.pages(folder)], [20])
 
+    def test_unique_index(self):
+        def claim(user):
+            recipes.set_email(self.db, user, f"{user}@old")
+            with contextlib.suppress(recipes.Taken):
+                recipes.set_email(self.db, user, "wanted")
+                return user
+
+        (winner,) = filter(None, self.at_once(claim, CALLERS))
+        recipes.set_email(self.db, winner, "wanted")
+        emails = {user: "wanted" if user == winner else f"{user}@old" for user in CALLERS}
+        self.assertEqual({user: self.db.get(f"users/{user}/email").text for user in emails}, emails)
+        index = {entry.key: entry.text for entry in self.db.list("emails/")}
+        self.assertEqual(index, {f"emails/{email}": user for user, email in emails.items()})
+
     def test_semaphore(self):
         self.assertEqual(self.kill_after_a_line("with semaphore(db, 's', 2, ttl=3): hang('inside')"), "inside")
         # Two can meet only once the dead holder's permit is free.
