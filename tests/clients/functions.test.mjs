@@ -122,6 +122,17 @@ test("old functions finish first, with their plain calls and in a session", asyn
   }
 });
 
+test("a function that spoils only its second run succeeds", async () => {
+  let runs = 0;
+  await db.transact(async (tx) => {
+    await tx.get("second");
+    if (++runs === 1) await fetch(`${url}/kv/second`, { method: "PUT", body: "1" });
+    if (runs === 2) await db.add("second");
+    tx.put("second", "0");
+  });
+  assert.equal(runs, 3);
+});
+
 test("every kind of outside write ends a function by its third run", async () => {
   const [cell, other] = [["slip", "r", "c"], connect(url)];
   const slips = [

@@ -15,7 +15,7 @@ import { now } from "./time.js";
 
 /** @type {Context | undefined} Tells which function is running. Browsers have no such thing. */
 let context;
-let openCalls = 0;
+let callsWithContext = 0;
 
 /** @param {Context} ofPlatform */
 export function setContext(ofPlatform) {
@@ -27,9 +27,6 @@ export function currentScope() {
   const scope = context?.getStore();
   return scope?.call.hasEnded ? undefined : scope;
 }
-
-/** @type {<T>(scope: Scope, work: () => T) => T} */
-export const entered = (scope, work) => (context ? context.run(scope, work) : work());
 
 /**
  * The clock stops in a queue up to the moment at which the cluster has last served a caller ahead.
@@ -50,6 +47,7 @@ export class Call {
   #waits = [];
   /** @type {number[]} The time that the call had spent when it began each request that is under way. */
   #requests = [];
+  #hasContext = false;
   #isPatient;
 
   /**
@@ -66,13 +64,20 @@ export class Call {
     /** How long its last run has taken. Until then, a request has as long as an attempt. */
     this.runMs = ms / 2;
     this.#isPatient = isPatient;
-    openCalls++;
+  }
+
+  /** @type {<T>(scope: Scope, work: () => T) => T} Runs the call's function so that its requests find a scope. */
+  enter(scope, work) {
+    if (!context) return work();
+    if (!this.#hasContext) callsWithContext++;
+    this.#hasContext = true;
+    return context.run(scope, work);
   }
 
   end() {
     [this.hasEnded, this.outer] = [true, undefined];
     // In Node 20, a context slows every promise of the process.
-    if (--openCalls === 0) context?.disable();
+    if (this.#hasContext && --callsWithContext === 0) context?.disable();
   }
 
   spent() {

@@ -126,6 +126,8 @@ export class Connection {
   locks = new Map();
   slots = new Slots();
   lines = new Lines();
+  /** The calls of `transact` that have not ended. */
+  functions = 0;
   #time = new ClusterTime();
   #births = new KeptBirths();
   #closing = new Notifier();
@@ -196,6 +198,11 @@ export class Connection {
     this.#births.keep(request);
     if (key && this.#doubted.push(key) > MAX_DOUBTED_KEYS) this.#doubted.shift();
     return failures.unknown(cause, key);
+  }
+
+  /** Whether the request of a function may have to wait for a connection. */
+  get isCrowded() {
+    return this.#lanes.call.isCrowded(this.functions);
   }
 
   /** Returns the node that a call begins with. The calls that have found it silent may have been aborted. */

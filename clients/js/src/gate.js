@@ -38,6 +38,11 @@ export class Gate {
     this.#places = places;
   }
 
+  /** @type {(callers: number) => boolean} Whether there is a queue, or so many callers could form one. */
+  isCrowded(callers) {
+    return this.#queue.length > 0 || callers > this.#places;
+  }
+
   /** @type {(ticket: Ticket) => boolean} Takes a free place, or else joins the queue. */
   tryEnter(ticket) {
     if (this.#inside.size < this.#places) {

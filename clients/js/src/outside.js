@@ -25,8 +25,8 @@ export function explain({ written: [table, row, column], isTransaction }) {
   const name = JSON.stringify(column === undefined ? [table, row] : keyOf([table, row, column]));
   return (
     `the function reads ${name} and then changes it through ${isTransaction ? "a further function" : "the client"}, ` +
-    `which has spoiled ${MAX_SPOILED_RUNS} of its runs; those outside writes were applied, and the function's ` +
-    "transaction was not; write through the function's transaction"
+    "which keeps spoiling its runs; those outside writes were applied, and the function's transaction was not; " +
+    "write through the function's transaction"
   );
 }
 

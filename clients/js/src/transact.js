@@ -1,6 +1,6 @@
 // Runs a function as a transaction, and again after each conflict.
 
-import { Call, currentScope, entered } from "./calls.js";
+import { Call, currentScope } from "./calls.js";
 import * as checks from "./checks.js";
 import { Conflict, LockLost, QuoringError, Unavailable } from "./errors.js";
 import { Failure, isPassing } from "./failures.js";
@@ -111,18 +111,23 @@ export async function transact(base, work, options, fenced) {
   const source = new Source(rivalry);
   /** @type {Conflict | undefined} */
   let conflict;
-  let [isServed, hadWrites, wroteOutside, spoiledRuns] = [false, false, false, 0];
+  let [isServed, hadWrites, wroteOutside, spoiledRuns, unseenRuns] = [false, false, false, 0, 0];
+  connection.functions++;
   try {
+    // All calls of a burst are counted before the first function runs.
+    await undefined;
     for (let hasTime = true; hasTime; ) {
       connection.checkOpen(signal);
       const run = new Run(source);
       const outside = new OutsideWrites(run.reads, connection.seeds, spoiledRuns === MAX_SPOILED_RUNS);
       const scope = { call, runs: [...view.scope.runs, outside], isTransaction: false };
+      // In Node 20, a context costs a tenth of a transaction. A first run needs one only for the sake of a queue.
+      const isSeen = conflict || around || connection.isCrowded || base.session?.turn.isCrowded(connection.functions);
       let outcome;
       rivalry.beginRun();
       try {
         if (conflict) await source.beginAgain(hadWrites, wroteOutside);
-        outcome = await attempt(view, run, rivalry, (tx) => entered(scope, () => work(tx)), fenced);
+        outcome = await attempt(view, run, rivalry, isSeen ? (tx) => call.enter(scope, () => work(tx)) : work, fenced);
       } catch (error) {
         if (!signal?.aborted && error instanceof Conflict) conflict = error;
         else outcome = { error };
@@ -136,8 +141,10 @@ export async function transact(base, work, options, fenced) {
         throw outcome.error;
       }
       const spoilers = [...outside.spoilers.values()];
+      // A first run without a context counts as spoiled if the second one is.
+      [spoiledRuns, unseenRuns] = [spoiledRuns + (spoilers.length ? 1 + unseenRuns : 0), isSeen ? 0 : 1];
       // A function may run further functions, so it gets a last run, in which such a commit is refused.
-      if (spoilers.length && ++spoiledRuns >= MAX_SPOILED_RUNS + Number(spoilers.every((it) => it.isTransaction))) {
+      if (spoilers.length && spoiledRuns >= MAX_SPOILED_RUNS + Number(spoilers.every((it) => it.isTransaction))) {
         isServed = true;
         throw Object.assign(new Conflict(explain(spoilers[0])), { failed: spoilers[0].failed });
       }
@@ -147,6 +154,7 @@ export async function transact(base, work, options, fenced) {
   } finally {
     rivalry.turn.end(isServed);
     call.end();
+    connection.functions--;
   }
   connection.checkOpen(signal);
   if (rivalry.hasMetOutage()) {
