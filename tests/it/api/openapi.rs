@@ -276,8 +276,13 @@ async fn the_document_describes_folders_counts_updates_and_failures() {
     check("POST", "/txn", node.post("/txn", &json!({"then": refused})), 409).await;
     let failing = json!({"if": [{"key": "described/a", "exists": false}]});
     check("POST", "/txn", node.post("/txn", &failing), 412).await;
-    let ranges = json!({"if": [{"prefix": "described/", "exists": true}], "then": [
-        {"op": "list", "prefix": "described/", "limit": 1},
+    let ranges = json!({"if": [
+        {"prefix": "described/", "exists": true},
+        {"table": "t", "row": "described", "exists": false},
+    ], "then": [
+        {"op": "list", "prefix": "described/", "after": "described/", "limit": 1},
+        {"op": "get", "table": "kv", "row": "described/a", "if_exists": true},
+        {"op": "delete", "table": "t", "row": "described"},
         {"op": "list", "table": "kv", "prefix": "described/", "reverse": true, "values": false},
         {"op": "put", "key": "described/a", "value": "1", "ttl": "keep"},
     ]});

@@ -219,6 +219,28 @@ async fn an_expired_cell_is_absent() {
 }
 
 #[tokio::test]
+async fn one_of_the_writers_that_have_read_a_row_wins() {
+    let cluster = Cluster::shared().await;
+    let node = cluster.any();
+    let on_row = |op| json!({"op": op, "table": "txn-rows", "row": "ann"});
+    let put =
+        |column: &str| json!({"op": "put", "table": "txn-rows", "row": "ann", "column": column, "value": ""});
+    let mut unchanged = json!({"table": "txn-rows", "row": "ann", "exists": false});
+    for keys in layouts(cluster, "txn-rows").await {
+        let replace =
+            |column: usize| [vec![on_row("delete"), put(&column.to_string())], puts(&keys, "x")].concat();
+        let racers =
+            (0..4).map(|column| txn(cluster.any(), std::slice::from_ref(&unchanged), &replace(column)));
+        let mut ends: Vec<_> =
+            join_all(racers.map(IntoFuture::into_future)).await.iter().map(|end| end.status).collect();
+        let read = node.post("/batch", &json!([on_row("get")])).await.is(200).json()[0].take();
+        let columns: Vec<_> = read["columns"].as_object().unwrap().keys().collect();
+        assert_eq!((columns.len(), ends.remove(columns[0].parse().unwrap()), ends), (1, 200, vec![412; 3]));
+        unchanged = json!({"table": "txn-rows", "row": "ann", "digest": read["digest"]});
+    }
+}
+
+#[tokio::test]
 async fn a_malformed_transaction_is_refused_and_names_its_item() {
     let node = Cluster::shared().await.any();
     let (put, holds) =
@@ -254,7 +276,7 @@ async fn a_malformed_transaction_is_refused_and_names_its_item() {
         json!({"key": "a", "exists": false, "version": 0}),
         json!({"key": "a", "value": "", "base64": ""}),
         json!({"key": "a", "exists": false, "colour": "red"}),
-        json!({"table": "t", "row": "r", "exists": false}),
+        json!({"table": "t", "row": "r", "version": 0}),
         json!({"key": "a", "table": "t", "row": "r", "column": "c", "exists": false}),
         json!({"lease": 5}),
         json!({"lease": "00", "key": "a", "exists": false}),
