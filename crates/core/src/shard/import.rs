@@ -225,7 +225,7 @@ pub(super) fn apply_import(
             let Some(found) = read_all(chunk, read) else { return REFUSED };
             let mut cells = Cells { state, meta: &mut meta, group: shard.group };
             for (key, value, position) in found {
-                match cells.meta.has_exact_imports {
+                match cells.meta.has_version_14 {
                     true => cells.replace(position, key.to_vec(), Some(value))?,
                     false => cells.store(position, key.to_vec(), value)?,
                 }
@@ -243,7 +243,7 @@ pub(super) fn apply_import(
                     Open::Ranges(ranges) => intents::add(state, shard.group, &mut meta, ranges)?,
                     Open::Event(_) if state.get(&key)?.is_some() => {}
                     Open::Event(event) => {
-                        if meta.has_exact_imports && matches!(event, TxnEvent::Locked(_)) {
+                        if meta.has_version_14 && matches!(event, TxnEvent::Locked(_)) {
                             pending::note(state, shard.group, &meta, &Intent::decode(&value)?, true)?;
                         }
                         match event {

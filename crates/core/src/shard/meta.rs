@@ -85,9 +85,9 @@ pub(super) struct Meta {
     pub(super) births: Option<Births>,
     #[serde(skip)]
     pub(super) prepared: Prepared,
-    /// Whether the shard has switched to [exact imports](super::revision).
+    /// Whether the shard has [switched](super::revision) to the rules of cluster version 14.
     #[serde(skip)]
-    pub(super) has_exact_imports: bool,
+    pub(super) has_version_14: bool,
 }
 
 /// The name indexes that come from the [preparation](super::names::preparation) of splits.
@@ -217,7 +217,7 @@ impl Default for Meta {
             ranged: Ranged::default(),
             births: None,
             prepared: Prepared::default(),
-            has_exact_imports: false,
+            has_version_14: false,
         }
     }
 }
@@ -290,7 +290,7 @@ impl Meta {
                     ranged,
                     births,
                     prepared,
-                    has_exact_imports: is_exact,
+                    has_version_14: is_exact,
                     ..meta
                 },
             ),
@@ -311,7 +311,7 @@ impl Meta {
 
     pub(super) fn write(&self, state: &mut (impl State + ?Sized), shard: AnyShard) {
         let bytes = match self.frozen {
-            _ if self.has_exact_imports => format::encode::<EXACT_FORMAT>(&(
+            _ if self.has_version_14 => format::encode::<EXACT_FORMAT>(&(
                 self,
                 self.frozen,
                 self.txn_and_index,
@@ -320,7 +320,7 @@ impl Meta {
                 self.ranged,
                 self.births,
                 self.prepared,
-                self.has_exact_imports,
+                self.has_version_14,
             )),
             _ if self.prepared != Prepared::default() => format::encode::<PREPARED_FORMAT>(&(
                 self,
@@ -497,7 +497,7 @@ mod tests {
             ranged: Ranged::default(),
             births: None,
             prepared: Prepared::default(),
-            has_exact_imports: false,
+            has_version_14: false,
         };
         let shard = AnyShard { group: GroupId(1), partitioner: AnyPartitioner::Xxh3 };
         let empty: BTreeMap<Vec<u8>, bytes::Bytes> = BTreeMap::new();
@@ -574,7 +574,7 @@ mod tests {
             check(&written, &format!("0a | {older} | 00*9 | 00*5 | 00 00 | 00 | 01 05 | {bytes}"));
             assert_eq!(Meta::read(&state, shard).unwrap(), Meta { prepared, ..meta });
         }
-        let exact = Meta { has_exact_imports: true, ..meta };
+        let exact = Meta { has_version_14: true, ..meta };
         exact.write(&mut state, shard);
         let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
         check(&written, &format!("0b | {older} | 00*9 | 00*5 | 00 00 | 00 | 00 00 | 01"));

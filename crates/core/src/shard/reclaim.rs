@@ -147,7 +147,7 @@ pub(super) fn announce(
 /// Returns whether the cell of an entry is absent, or has another expiry. Without exact imports no entry
 /// counts as stale, because a replica of an older release trusts every entry.
 fn is_stale(view: &(impl View + ?Sized), group: GroupId, meta: &Meta, entry: &[u8]) -> Result<bool, Fatal> {
-    if !meta.has_exact_imports {
+    if !meta.has_version_14 {
         return Ok(false);
     }
     let named = keys::read_expiry(entry)?;

@@ -44,13 +44,13 @@ pub(crate) fn begin(state: &mut impl State, shard: AnyShard) -> Result<(), Fatal
 
 /// Switches a shard to exact imports. A repeat changes nothing.
 pub(crate) fn begin_exact_imports(state: &mut impl State, shard: AnyShard) -> Result<(), Fatal> {
-    Meta { has_exact_imports: true, ..Meta::read(state, shard)? }.write(state, shard);
+    Meta { has_version_14: true, ..Meta::read(state, shard)? }.write(state, shard);
     Ok(())
 }
 
 /// Returns whether a shard has switched to exact imports.
 pub(crate) fn has_exact_imports(view: &impl View, shard: AnyShard) -> Result<bool, Fatal> {
-    Ok(Meta::read(view, shard)?.has_exact_imports)
+    Ok(Meta::read(view, shard)?.has_version_14)
 }
 
 /// Returns whether a shard follows the revised rules.

@@ -21,7 +21,7 @@ use crate::shard::{
 
 /// Returns the name of a range that the shard reads as a row.
 pub(super) fn name<'r>(meta: &Meta, range: &'r Range) -> Option<&'r str> {
-    range.row().filter(|_| meta.has_exact_imports)
+    range.row().filter(|_| meta.has_version_14)
 }
 
 /// Returns whether an intent would change a row in a table.
