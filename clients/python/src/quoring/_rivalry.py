@@ -91,8 +91,9 @@ class Rivalry:
         claims = read | {*map(subject_of, reads.conditions)}, self._written | contested.keys()
         pause = self._back_off()
         # At first the whole line backs off, because its calls would lose to the same outsider.
-        if clock() + pause + self._call.run < self._losing_since + TURN_SECONDS:
+        if clock() < self._losing_since + MAX_BACKOFF_SECONDS:
             if self.turn.ask(*claims):
+                self.turn.prolong(pause)
                 return await self._pause(pause)
         else:
             self.turn.leave()

@@ -112,6 +112,9 @@ class Turn:
             self._claims = [*((name, False) for name in read), *((name, True) for name in written)]
             return self._renew(awaits=True)
 
+    def prolong(self, seconds: float) -> None:
+        self._ends_at += seconds
+
     def leave(self) -> None:
         self.ask((), ())
 
