@@ -162,7 +162,8 @@ impl Builder {
         Self { connect_timeout: timeout.min(ENDLESS_TIMEOUT), ..self }
     }
 
-    /// Sets how many connections calls use at a time. Further calls wait within their timeout. The default
+    /// Sets how many connections calls use at a time. Further calls wait, the oldest first, and their
+    /// timeout does not count while the cluster serves those ahead. The default
     /// is 64, and up to twice as many stay open while idle. Renewals, probes, watches and calls that wait for
     /// a lock or a change have connections of their own.
     pub fn max_connections(self, count: NonZeroUsize) -> Self {

@@ -22,7 +22,9 @@ use super::{
     Consistency, Error, InvalidServer, Request, Response, Server,
     authorization::Authorization,
     births::Births,
+    calls::Scope,
     consistency,
+    gate::Caller,
     identity::{CLUSTER, CONFIRM_INTERVAL, Identity, REFUSED_INTERVAL},
     leaders::Leaders,
     liveness::{FIRST_PROBE_DELAY, Liveness},
@@ -89,6 +91,10 @@ pub struct Client {
     pub(super) identity: Option<Arc<Identity>>,
     pub(super) births: Arc<Births>,
     pub(super) lines: Arc<Lines>,
+    /// Whether the timeout is one for particular calls, so that a function also counts the wait for a turn.
+    pub(super) has_own_timeout: bool,
+    /// Set for the client of a function's own transaction, which another task may use.
+    pub(super) scope: Option<Arc<Scope>>,
 }
 
 #[derive(Debug)]
@@ -135,6 +141,8 @@ impl Client {
             authorization: None,
             timeout: options.timeout,
             lines: Arc::default(),
+            has_own_timeout: false,
+            scope: None,
             attempt_timeout: None,
             failover_window: Duration::MAX,
             consistency: None,
@@ -153,11 +161,12 @@ impl Client {
     }
 
     /// Returns a client whose calls and functions have another [timeout](super::Builder::timeout). It shares
-    /// its connections and its turns with this one.
+    /// its connections and its turns with this one. A function counts its wait for a turn against this
+    /// timeout.
     pub fn with_timeout(&self, timeout: Duration) -> Client {
         let timeout = timeout.min(ENDLESS_TIMEOUT);
         let attempt_timeout = self.attempt_timeout.map(|attempt| attempt.min(timeout / 2));
-        Self { timeout, attempt_timeout, ..self.clone() }
+        Self { timeout, attempt_timeout, has_own_timeout: true, ..self.clone() }
     }
 
     /// Returns a client that, unless it has retries, takes a 503 or 504 as final once a call has lasted for
@@ -247,11 +256,14 @@ impl Client {
         self.shared.pools.here()
     }
 
-    /// Waits for a call's turn. A call gives up a little before its deadline, because an attempt that the
-    /// deadline cuts off would turn "not applied" into "unknown".
-    pub(super) async fn in_time<T>(&self, began: Instant, turn: impl Future<Output = T>) -> Result<T, Error> {
-        let limit = self.timeout() - self.timeout() / 20;
-        timeout_at(began + limit, turn).await.map_err(|_| Error::queued(self.server(), limit))
+    /// Returns the most time that a call spends in queues. It gives up a little before its deadline, because
+    /// an attempt that the deadline cuts off would turn "not applied" into "unknown".
+    pub(super) fn queue_limit(&self) -> Duration {
+        self.timeout - self.timeout / 20
+    }
+
+    pub(super) fn queued(&self) -> Error {
+        Error::queued(self.server(), self.queue_limit())
     }
 
     pub(super) fn timeout(&self) -> Duration {
@@ -315,18 +327,46 @@ impl Client {
         is_write: bool,
         judge: impl FnMut(&Server, Result<Response, Error>) -> Result<Response, Error>,
     ) -> Result<Response, Error> {
-        let began = Instant::now();
-        let _turn = match &self.session {
-            Some(session) => Some(self.in_time(began, session.turn.lock()).await?),
-            None => None,
+        let around = self.scope.is_none().then(Scope::current).flatten();
+        let scope = self.scope.as_deref().or(around.as_ref());
+        let (mut spoiled, is_batch) = (Vec::new(), request.path == "/batch");
+        if let Some(scope) = scope.filter(|_| is_write) {
+            for run in &scope.runs {
+                let number = run.note(&request, self.servers(), scope.is_transaction)?;
+                spoiled.extend(number.map(|number| (run, number)));
+            }
+        }
+        let _requesting = self.scope.as_ref().map(|scope| scope.call.requesting());
+        let mut caller = Caller::new(scope.map(|scope| &*scope.call));
+        let result = 'sent: {
+            let mut ticket = None;
+            if let Some(session) = &self.session {
+                ticket = session.gate.enter(&mut caller, self.queue_limit()).await;
+                if ticket.is_none() {
+                    break 'sent Err(self.queued());
+                }
+            }
+            let birth = self.births.begin(&request);
+            let result = match self.attempt_timeout {
+                Some(limit) => self.persist(request, is_write, caller, limit, judge).await,
+                None => self.send_in_one_round(request, is_write, caller.began, judge).await,
+            };
+            if let Some(birth) = birth {
+                self.births.end(birth, &result);
+            }
+            if let Some(ticket) = &mut ticket {
+                ticket.is_served = !result.as_ref().is_err_and(Error::is_passing);
+            }
+            result
         };
-        let call = self.births.begin(&request);
-        let result = match self.attempt_timeout {
-            Some(limit) => self.persist(request, is_write, began, limit, judge).await,
-            None => self.send_in_one_round(request, is_write, began, judge).await,
-        };
-        if let Some(call) = call {
-            self.births.end(call, &result);
+        if let Err(error) = &result {
+            // A batch fails as a whole if one of its rows does.
+            if !error.may_have_been_applied() && !is_batch {
+                spoiled.into_iter().for_each(|(run, number)| run.retract(number));
+            }
+            if let Some(scope) = self.scope.as_ref().filter(|_| error.is_passing()) {
+                scope.call.note_overdue(Some(Instant::now()));
+            }
         }
         result
     }

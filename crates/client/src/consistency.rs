@@ -4,6 +4,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use http::{HeaderMap, HeaderValue};
 
+use super::gate::Gate;
+
 /// The header that carries the token of a session, in both directions.
 pub(super) const SESSION: &str = "quoring-session";
 
@@ -28,12 +30,12 @@ pub enum Consistency {
 pub(super) struct State {
     token: Mutex<HeaderValue>,
     /// Held during a request. Of the tokens of two concurrent requests, neither would cover the other.
-    pub(super) turn: tokio::sync::Mutex<()>,
+    pub(super) gate: Gate,
 }
 
 impl State {
     pub(super) fn new(token: HeaderValue) -> Self {
-        Self { token: Mutex::new(token), turn: tokio::sync::Mutex::default() }
+        Self { token: Mutex::new(token), gate: Gate::new(1) }
     }
 
     pub(super) fn token(&self) -> MutexGuard<'_, HeaderValue> {

@@ -43,6 +43,8 @@ struct Inner {
     /// Whether the shard can no longer tell the outcome, so that no retry helps.
     is_forgotten: bool,
     is_preparing: bool,
+    /// Whether a function has spoiled its own runs, so that no further run helps.
+    is_spoiled: bool,
 }
 
 /// The item for which a transaction was rejected. Conditions and operations each count from 0.
@@ -125,6 +127,7 @@ impl Error {
             is_tls: false,
             is_forgotten: false,
             is_preparing: false,
+            is_spoiled: false,
         }))
     }
 
@@ -155,7 +158,7 @@ impl Error {
     /// Returns the error for a call whose turn has not come.
     pub(super) fn queued(server: &Server, after: Duration) -> Self {
         let detail = format!(
-            "the call was not sent: earlier calls kept the client's connections, or its session, busy for {} ms",
+            "the call was not sent: the cluster has not served the calls ahead of it for {} ms",
             after.as_millis()
         );
         Self::new(server, Kind::NotSent, Outcome::None, detail)
@@ -179,14 +182,30 @@ impl Error {
         Self::new(server, Kind::Status(StatusCode::PRECONDITION_FAILED), Outcome::None, detail)
     }
 
+    /// Returns the conflict of a function whose own outside writes keep spoiling its runs.
+    pub(super) fn spoiled(server: &Server, detail: String) -> Self {
+        let mut error = Self::conflict(server, detail);
+        error.0.is_spoiled = true;
+        error
+    }
+
+    /// Returns whether a further run of a function may succeed.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.is_precondition_failed() && !self.0.is_spoiled
+    }
+
     /// Returns the error for a function's update that its commit could not apply.
     pub(super) fn refused(server: &Server, row: &str, why: Refusal) -> Self {
         Self::new(server, Kind::Status(StatusCode::CONFLICT), Outcome::None, format!("{row:?}: {why}"))
     }
 
     /// Returns the error for a function that has reached its deadline.
-    pub(super) fn out_of_time(server: &Server, timeout: Duration, conflicts: u32) -> Self {
+    pub(super) fn out_of_time(server: &Server, timeout: Duration, conflicts: u32, is_outage: bool) -> Self {
         let detail = format!("the transaction function did not complete within {} ms", timeout.as_millis());
+        if is_outage {
+            let why = "the cluster was late in answering it, or the functions that it has waited for";
+            return Self::new(server, Kind::TimedOut, Outcome::None, format!("{detail}: {why}"));
+        }
         if conflicts == 0 {
             return Self::new(server, Kind::TimedOut, Outcome::None, detail);
         }

@@ -280,7 +280,7 @@ impl Keeper {
         let client = self.client.clone();
         async move {
             let pool = client.pool();
-            let _permit = pool.permit(request.is_renewal()).await;
+            let _permit = pool.renewal_permit().await;
             let (server, sent, limit) = (&client.servers()[index], Instant::now(), client.timeout());
             let result = client.attempt(&pool, server, request, true, sent + limit, limit).await;
             let renewed = result.and_then(|response| match &response.body[..] {

@@ -119,10 +119,12 @@ mod registration;
 mod cluster;
 mod tokens;
 
+mod calls;
 mod connection;
 mod copying;
 mod dot_names;
 mod error;
+mod gate;
 mod home;
 mod identity;
 mod leaders;

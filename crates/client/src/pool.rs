@@ -31,7 +31,12 @@ use tokio::{
 };
 use tower_service::Service as _;
 
-use super::{Error, Response, Server, home::Home, resolver::Resolver};
+use super::{
+    Error, Response, Server,
+    gate::{Caller, Gate, Ticket},
+    home::Home,
+    resolver::Resolver,
+};
 
 /// Time after which an idle connection is closed; shorter than the default `idle_timeout` of nodes.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -69,7 +74,7 @@ pub(super) struct Pools {
 pub(super) struct Pool {
     home: Home,
     connector: HttpsConnector<HttpConnector<Resolver>>,
-    calls: Semaphore,
+    pub(super) calls: Gate,
     renewals: Semaphore,
     /// The idle connections of each server, the oldest first.
     idle: Mutex<Vec<(Server, VecDeque<Connection>)>>,
@@ -84,6 +89,21 @@ struct Connection {
     sender: http1::SendRequest<Full<Bytes>>,
     host: HeaderValue,
     used: Instant,
+}
+
+/// Lets a request be sent.
+pub(super) struct Permit<'a> {
+    ticket: Option<Ticket<'a>>,
+    _renewal: Option<SemaphorePermit<'a>>,
+}
+
+impl Permit<'_> {
+    /// Gives the permit back after the cluster has answered.
+    pub(super) fn served(mut self) {
+        if let Some(ticket) = &mut self.ticket {
+            ticket.is_served = true;
+        }
+    }
 }
 
 /// A response whose body is still to be read.
@@ -122,7 +142,7 @@ impl Pool {
         Arc::new_cyclic(|pool| Self {
             home,
             connector: secure.https_or_http().enable_http1().wrap_connector(connector),
-            calls: Semaphore::new(settings.max_calls.min(Semaphore::MAX_PERMITS)),
+            calls: Gate::new(settings.max_calls),
             renewals: Semaphore::new(RENEWAL_PERMITS),
             idle: Mutex::default(),
             max_idle: settings.max_calls.saturating_mul(IDLE_PER_PERMIT),
@@ -131,12 +151,22 @@ impl Pool {
         })
     }
 
-    /// Waits until a request may be sent, in the order of arrival.
-    pub(super) async fn permit(&self, is_renewal: bool) -> Option<SemaphorePermit<'_>> {
+    /// Waits until a request may be sent, or returns `None` once its caller has spent `limit`.
+    pub(super) async fn permit(
+        &self,
+        is_renewal: bool,
+        caller: &mut Caller<'_>,
+        limit: Duration,
+    ) -> Option<Permit<'_>> {
         if is_renewal {
-            return timeout(RENEWAL_PATIENCE, self.renewals.acquire()).await.ok()?.ok();
+            return Some(Permit { ticket: None, _renewal: self.renewal_permit().await });
         }
-        self.calls.acquire().await.ok()
+        Some(Permit { ticket: Some(self.calls.enter(caller, limit).await?), _renewal: None })
+    }
+
+    /// Waits until a renewal may be sent, which it then may even without a permit.
+    pub(super) async fn renewal_permit(&self) -> Option<SemaphorePermit<'_>> {
+        timeout(RENEWAL_PATIENCE, self.renewals.acquire()).await.ok()?.ok()
     }
 
     /// Sends a request, and returns as soon as the head of its response has come.

@@ -8,11 +8,12 @@ use std::{sync::Arc, time::Duration};
 
 use http::{Method, uri::PathAndQuery};
 use quoring_api::error::Outcome;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     Client, Error, Request, Response, Server,
     error::Remedy,
+    gate::Caller,
     leaders::{Destination, Leaders, REFRESH_INTERVAL},
 };
 
@@ -32,22 +33,28 @@ impl Client {
         &self,
         mut request: Request,
         is_write: bool,
-        began: Instant,
+        mut caller: Caller<'_>,
         attempt_timeout: Duration,
         mut judge: impl FnMut(&Server, Result<Response, Error>) -> Result<Response, Error>,
     ) -> Result<Response, Error> {
         let (servers, timeout, pool) = (self.servers(), self.timeout(), self.pool());
+        // The calls behind this one in its session wait for the pool's queue, too.
+        let session = self.session.as_ref().map(|session| &session.gate.served);
+        session.inspect(|session| session.follow(Some(Arc::clone(&pool.calls.served))));
         // The server is chosen afterwards, so that a call avoids one that has failed during its wait.
-        let mut permit = self.in_time(began, pool.permit(request.is_renewal())).await?;
-        let (deadline, last_start) = (began + timeout, Instant::now() + RETRY_WINDOW);
+        let permit = pool.permit(request.is_renewal(), &mut caller, self.queue_limit()).await;
+        session.inspect(|session| session.follow(None));
+        let (mut permit, last_start) = (permit.ok_or_else(|| self.queued())?, Instant::now() + RETRY_WINDOW);
         let is_repeatable = !is_write || request.is_idempotent();
         // Nothing is gained by leaving a server if no other one may be asked afterwards.
         let patience = if is_repeatable { attempt_timeout } else { timeout };
         let leader = self.leader_of(&request);
-        let mut schedule = Schedule::new(leader.unwrap_or_else(|| self.current()), servers.len(), began);
+        let mut schedule =
+            Schedule::new(leader.unwrap_or_else(|| self.current()), servers.len(), caller.began);
         let (mut outcome, mut reported) = (Outcome::None, None::<Error>);
         loop {
-            let (server, start) = (&servers[schedule.index], Instant::now());
+            let (server, start, deadline) =
+                (&servers[schedule.index], Instant::now(), caller.began + timeout);
             let limit = patience.min(deadline.saturating_duration_since(start));
             let result = self.next_attempt(&pool, server, &mut request, is_write, start + limit, limit).await;
             let error = match judge(server, result) {
@@ -55,6 +62,7 @@ impl Client {
                     if reported.is_some() {
                         self.set_current(schedule.index);
                     }
+                    permit.served();
                     return Ok(response);
                 }
                 Err(error) => error,
@@ -72,7 +80,11 @@ impl Client {
                     leaders.forget(schedule.index);
                 }
             }
-            if remedy == Remedy::None || (outcome == Outcome::Unknown && !is_repeatable) {
+            if remedy == Remedy::None {
+                permit.served();
+                return Err(error.with_outcome(outcome));
+            }
+            if outcome == Outcome::Unknown && !is_repeatable {
                 return Err(error.with_outcome(outcome));
             }
             // An attempt that the deadline cuts off would turn "not applied" into "unknown". Therefore none
@@ -90,7 +102,9 @@ impl Client {
                 // Calls that pause for one shard must not hold up the calls for the others.
                 drop(permit);
                 sleep_until(at).await;
-                let Ok(next) = timeout_at(latest, pool.permit(request.is_renewal())).await else {
+                let next =
+                    pool.permit(request.is_renewal(), &mut caller, timeout.saturating_sub(needed)).await;
+                let Some(next) = next.filter(|_| Instant::now() < last_start) else {
                     return Err(error.with_outcome(outcome));
                 };
                 permit = next;

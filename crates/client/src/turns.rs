@@ -1,15 +1,15 @@
-//! Lets a client's functions take turns for the keys and ranges that they compete for. No result depends on
-//! this.
+//! Lets a client's functions take turns, as docs/internals/clients.md describes. No result depends on this.
 //!
-//! A call waits in the lines of all its keys, and holds none meanwhile. All lines have one order, by age, so
-//! calls cannot wait for each other in a circle. But a function may run a further function during its turn.
-//! That inner call goes to the front, and does not wait for a holder that has an inner call too.
-//!
-//! A function may also wait for a call in another task, or may not be polled. If a line stands still, its
-//! youngest call therefore goes next.
+//! Two calls are rivals if one writes what the other reads. A call waits in a line only for an older rival
+//! that has its turn, and holds nothing meanwhile. So the oldest call never starves, and calls cannot wait in
+//! a circle. For example, a transfer from `a` to `b` waits for `a`, while younger calls use `b`. Once `a` is
+//! free, the transfer has its turn. It lets the younger holder of `b` end its run, and all other users of `b`
+//! wait.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
+    ops::Bound::{Excluded, Unbounded},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -19,31 +19,18 @@ use std::{
 
 use tokio::{
     sync::Notify,
-    time::{Instant, timeout_at},
+    time::{Instant, timeout},
 };
 
 use crate::{
+    calls::{Call, Served},
     home::process_id,
     listing::{RangeJson, RowName},
 };
 
-/// How often the youngest call looks whether its line stands still.
-const TURN_LOOK_INTERVAL: Duration = Duration::from_millis(50);
-
-/// How long the youngest go first after the oldest call has run out of time in its turn. The next would, too.
-/// A younger call does not prolong this time, or a trickle of dropped calls would starve the old ones.
-const RUSH_TIME: Duration = Duration::from_secs(1);
-
-/// The numbers of inner calls are lower by this much.
-const INNER_HEAD_START: u64 = 1 << 62;
-
-/// The calls of all clients, because a function may use another client.
-static NEXT_CALL: AtomicU64 = AtomicU64::new(INNER_HEAD_START);
-
-tokio::task_local! {
-    /// The call whose function is being polled, if a turn is held meanwhile.
-    static RUNNING: Option<u64>;
-}
+/// A turn lasts this long, and [`TURN_RUNS`] runs more.
+const TURN_SECONDS: Duration = Duration::from_millis(100);
+const TURN_RUNS: u32 = 3;
 
 /// What a condition is about.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,189 +41,367 @@ pub(super) enum Subject {
     Range(RangeJson),
 }
 
-#[derive(Debug, Default)]
-pub(super) struct Lines(Mutex<State>);
+pub(super) type Subjects = BTreeSet<Arc<Subject>>;
+
+/// A subject, and whether the call writes it rather than reads it.
+type Claim = (Arc<Subject>, bool);
+
+/// The oldest call has the lowest rank. One that a function makes during a turn counts as older than all.
+type Rank = (Reverse<u32>, Instant, u64);
 
 #[derive(Debug, Default)]
-struct State {
-    process: u32,
-    /// Each inner call that is under way, after its outer one.
-    inner_calls: BTreeSet<(u64, u64)>,
-    lines: BTreeMap<Subject, Line>,
+pub(super) struct Lines {
+    /// With the process that it belongs to. The calls of a parent never leave their lines in a child.
+    state: Mutex<(u32, Arc<Mutex<State>>)>,
     /// When a commit has last failed, and its subjects.
-    last_loss: Option<(Instant, Vec<Subject>)>,
-}
-
-#[derive(Debug, Default)]
-struct Line {
-    waiting: BTreeMap<u64, Arc<Notify>>,
-    holder: Option<u64>,
-    stalls_at: Option<Instant>,
-    served_at: Option<Instant>,
-    rushes_until: Option<Instant>,
-}
-
-impl Line {
-    fn ends_with(&self, call: u64) -> bool {
-        self.waiting.keys().next_back() == Some(&call)
-    }
-
-    fn admits(&self, call: u64) -> bool {
-        let mut calls = self.waiting.keys();
-        let following =
-            if self.rushes_until > Some(Instant::now()) { calls.next_back() } else { calls.next() };
-        (self.holder.is_none() && following == Some(&call))
-            || (self.ends_with(call) && self.stalls_at <= Some(Instant::now()))
-    }
-
-    fn remove(&mut self, call: u64) {
-        self.waiting.remove(&call);
-        let mut calls = self.waiting.values();
-        [calls.next(), calls.next_back()].into_iter().flatten().for_each(|woken| woken.notify_one());
-    }
+    last_loss: Mutex<Option<(Instant, Subjects)>>,
+    numbers: AtomicU64,
 }
 
 impl Lines {
-    pub(super) fn has(&self, subject: &Subject) -> bool {
-        self.lock().lines.contains_key(subject)
+    pub(super) fn last_loss(&self) -> MutexGuard<'_, Option<(Instant, Subjects)>> {
+        lock(&self.last_loss)
     }
 
-    pub(super) fn note_loss(&self, subjects: Vec<Subject>) {
-        self.lock().last_loss = Some((Instant::now(), subjects));
+    fn here(&self) -> Arc<Mutex<State>> {
+        let (process, mut state) = (process_id(), lock(&self.state));
+        if state.0 != process {
+            *state = (process, Arc::default());
+        }
+        Arc::clone(&state.1)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[derive(Debug, Default)]
+struct State {
+    lines: BTreeMap<Claim, Line>,
+    places: BTreeMap<Rank, Place>,
+}
+
+/// The calls that have a turn with one claim, and the rivals that wait for them.
+#[derive(Debug, Default)]
+struct Line {
+    holders: BTreeSet<Rank>,
+    waiting: BTreeSet<Rank>,
+    served: Arc<Served>,
+    overdue_at: Option<Instant>,
+}
+
+impl Line {
+    /// Returns when a request of a present or an earlier holder was last overdue.
+    fn last_overdue(&self, places: &BTreeMap<Rank, Place>) -> Option<Instant> {
+        self.holders.iter().map(|holder| places[holder].call.last_overdue()).fold(self.overdue_at, Ord::max)
+    }
+}
+
+/// What its rivals know of a call.
+#[derive(Debug)]
+struct Place {
+    call: Arc<Call>,
+    /// The call holds all of these, unless it waits in a line.
+    claims: Vec<Claim>,
+    /// The line in which it waits, and since when.
+    line: Option<(Claim, Instant)>,
+    /// Whether the call has lost a run that began in its turn.
+    has_lost: bool,
+    /// The younger rivals whose runs were under way when this call got its turn.
+    awaited: BTreeSet<Rank>,
+    awaiting: Vec<Rank>,
+    has_awaited: bool,
+    ends_at: Option<Instant>,
+    served: Arc<Served>,
+    woken: Arc<Notify>,
+}
+
+impl Place {
+    fn length(&self) -> Duration {
+        TURN_SECONDS + TURN_RUNS * self.call.run()
     }
 
-    /// Returns whether the last commit that has failed was recent, and had one of these subjects.
-    pub(super) fn has_lost(&self, subjects: &[Subject], within: Duration) -> bool {
-        self.lock()
-            .last_loss
-            .as_ref()
-            .is_some_and(|(at, lost)| at.elapsed() < within && subjects.iter().any(|it| lost.contains(it)))
+    fn may_be_passed(&self) -> bool {
+        self.has_lost && self.call.run() > TURN_SECONDS
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn is_too_slow_for(&self, other: &Self) -> bool {
+        self.call.run() > other.length()
+    }
+
+    /// Returns the claims of its rivals.
+    fn opposites(&self) -> impl Iterator<Item = Claim> {
+        self.claims.iter().map(|(subject, is_write)| (Arc::clone(subject), !is_write))
+    }
+
+    fn waits_in(&self) -> Option<&Claim> {
+        self.line.as_ref().map(|(claim, _)| claim)
+    }
+}
+
+impl State {
+    fn place(&mut self, rank: Rank) -> &mut Place {
+        self.places.get_mut(&rank).expect("a call leaves its lines before its place")
+    }
+
+    fn wake(&self, rank: Rank) {
+        self.places[&rank].woken.notify_one();
+    }
+
+    /// Gives the turn up and asks for these claims, and no younger call gets in between. Returns whether the
+    /// call may run now.
+    fn renew(&mut self, rank: Rank, claims: Vec<Claim>, awaits: bool) -> bool {
+        let own = self.place(rank);
+        let mut held = std::mem::replace(&mut own.claims, claims);
+        held.retain(|_| own.line.is_none());
+        own.awaited.clear();
+        let overdue_at = {
+            let mut call = own.call.state();
+            call.has_turn = false;
+            call.overdue_at
+        };
+        for older in std::mem::take(&mut own.awaiting) {
+            let Some(older) = self.places.get_mut(&older) else { continue };
+            older.awaited.remove(&rank);
+            older.woken.notify_one();
+        }
+        for claim in &held {
+            let Some(line) = self.lines.get_mut(claim) else { continue };
+            line.holders.remove(&rank);
+            line.overdue_at = line.overdue_at.max(overdue_at);
+        }
+        self.move_to(rank, None);
+        let is_admitted = self.admit(rank, awaits);
+        for claim in &held {
+            self.advance(claim);
+        }
+        is_admitted && self.places[&rank].awaited.is_empty()
+    }
+
+    /// Admits the calls of a line that has lost a holder, and removes the line once it is empty.
+    fn advance(&mut self, claim: &Claim) {
+        let mut passed = Unbounded;
+        while let Some(line) = self.lines.get(claim) {
+            let Some(&rank) = line.waiting.range((passed, Unbounded)).next() else {
+                if line.holders.is_empty() {
+                    self.lines.remove(claim);
+                }
+                return;
+            };
+            passed = Excluded(rank);
+            let stays = !self.admit(rank, true) && self.places[&rank].waits_in() == Some(claim);
+            // The holder that keeps this call waiting keeps all younger ones waiting too.
+            if stays && !self.lines[claim].holders.iter().any(|holder| self.places[holder].may_be_passed()) {
+                return;
+            }
+        }
+    }
+
+    /// Returns the younger rivals whose runs a call lets end, or else the line in which it must wait.
+    fn rivals(&self, rank: Rank, awaits: bool) -> Result<BTreeSet<Rank>, Claim> {
+        let (own, now, mut running) = (&self.places[&rank], Some(Instant::now()), BTreeSet::new());
+        for claim in own.waits_in().cloned().into_iter().chain(own.opposites()) {
+            for other in self.lines.get(&claim).into_iter().flat_map(|line| &line.holders) {
+                let holder = &self.places[other];
+                if holder.ends_at <= now || (holder.has_lost && holder.is_too_slow_for(own)) {
+                    continue;
+                }
+                if *other < rank {
+                    return Err(claim);
+                }
+                // A rival that waits for other calls may be waiting for this one.
+                if awaits && holder.awaited.is_empty() && holder.call.state().inner_calls == 0 {
+                    running.insert(*other);
+                }
+            }
+        }
+        Ok(running)
+    }
+
+    /// Takes the turn, or else joins the line of a rival that the call must wait for.
+    fn admit(&mut self, rank: Rank, awaits: bool) -> bool {
+        let rivals = self.rivals(rank, awaits);
+        self.move_to(rank, rivals.as_ref().err());
+        let Ok(running) = rivals else { return false };
+        for holder in &running {
+            self.place(*holder).awaiting.push(rank);
+        }
+        let own = self.place(rank);
+        (own.has_awaited, own.awaited) = (!running.is_empty(), running);
+        own.ends_at = Some(Instant::now() + own.length() * (1 + u32::from(own.has_awaited)));
+        own.call.state().has_turn = !own.claims.is_empty();
+        own.woken.notify_one();
+        for claim in &self.places[&rank].claims {
+            self.lines.entry(claim.clone()).or_default().holders.insert(rank);
+        }
+        true
+    }
+
+    fn move_to(&mut self, rank: Rank, claim: Option<&Claim>) {
+        let own = self.place(rank);
+        if own.waits_in() == claim {
+            return;
+        }
+        let last = std::mem::replace(&mut own.line, claim.map(|claim| (claim.clone(), Instant::now())));
+        let own = &self.places[&rank];
+        if let Some((last, joined_at)) = last
+            && let Some(line) = self.lines.get_mut(&last)
+        {
+            own.call.note_overdue(line.last_overdue(&self.places).filter(|at| *at > joined_at));
+            line.waiting.remove(&rank);
+            if let Some(&youngest) = line.waiting.last().filter(|youngest| **youngest < rank) {
+                self.wake(youngest);
+            }
+        }
+        let line = claim.and_then(|claim| self.lines.get_mut(claim));
+        own.served.follow(line.as_ref().map(|line| Arc::clone(&line.served)));
+        if let Some(line) = line {
+            line.waiting.insert(rank);
+            if line.waiting.last() == Some(&rank) {
+                own.woken.notify_one();
+            }
+        }
+    }
+
+    /// Returns how long a call sleeps before it looks for itself, or `None` if it may run.
+    fn patience(&mut self, rank: Rank, left: Duration) -> Option<Duration> {
+        let (own, now) = (&self.places[&rank], Instant::now());
+        let grace = own.ends_at.map(|at| (at - now).saturating_sub(own.length())).unwrap_or_default();
+        if !own.awaited.is_empty() && !grace.is_zero() {
+            return Some(grace);
+        }
+        // An older rival may have got its turn while this call was waiting for younger ones.
+        if own.line.is_none() && (!own.has_awaited || self.renew(rank, own.claims.clone(), false)) {
+            return None;
+        }
+        // Each call that wakes slows the holder, so only the youngest looks whether that turn is over.
+        let line = self.places[&rank].waits_in().and_then(|claim| self.lines.get(claim));
+        let is_youngest = line.is_some_and(|line| line.waiting.last() == Some(&rank));
+        Some(if is_youngest { TURN_SECONDS } else { TURN_SECONDS.max(left / 2) })
+    }
+
+    fn look(&mut self, rank: Rank) {
+        let own = &self.places[&rank];
+        let Some(line) = own.waits_in().and_then(|claim| self.lines.get(claim)) else { return };
+        if own.call.left() <= own.call.timeout / 2 {
+            let slow = line.holders.iter().filter(|holder| self.places[*holder].is_too_slow_for(own));
+            for holder in Vec::from_iter(slow.copied()) {
+                self.place(holder).has_lost = true;
+            }
+        }
+        self.admit(rank, true);
+    }
+
+    fn end(&mut self, rank: Rank, is_served: bool) {
+        let own = self.place(rank);
+        own.ends_at = None;
+        let held = if own.line.is_none() { own.claims.clone() } else { Vec::new() };
+        for claim in &held {
+            let Some(line) = self.lines.get(claim) else { continue };
+            match (line.waiting.first(), line.waiting.last()) {
+                // Younger calls that pass a loser do not stop its clock, or it would never end.
+                (Some(oldest), _) if is_served && rank < *oldest => line.served.note(),
+                // Under overload the oldest calls are dropped in their turns, and only young ones can finish.
+                (_, Some(&youngest)) if !is_served => {
+                    self.admit(youngest, true);
+                }
+                _ => {}
+            }
+        }
+        self.renew(rank, Vec::new(), false);
+        self.places.remove(&rank);
     }
 }
 
 /// One call's place in the lines.
 pub(super) struct Turn<'a> {
     lines: &'a Lines,
-    call: u64,
-    /// Its entry among the inner calls, if it is one.
-    as_inner: Option<(u64, u64)>,
-    woken: Arc<Notify>,
-    subjects: Vec<Subject>,
-    length: Duration,
-    is_waiting: bool,
+    call: Arc<Call>,
+    rank: Rank,
+    /// `None` until the call asks for a turn.
+    state: Option<Arc<Mutex<State>>>,
     /// Whether the call has got its answer from the cluster.
     pub(super) is_served: bool,
 }
 
 impl<'a> Turn<'a> {
-    pub(super) fn new(lines: &'a Lines) -> Self {
-        let (process, mut state) = (process_id(), lines.lock());
-        // The calls of a parent process never leave their lines here.
-        if std::mem::replace(&mut state.process, process) != process {
-            state.lines.clear();
-        }
-        let outer = RUNNING.try_with(|call| *call).ok().flatten();
-        let call = NEXT_CALL.fetch_add(1, Relaxed) - outer.map_or(0, |_| INNER_HEAD_START);
-        let as_inner = outer.map(|outer| (outer, call));
-        state.inner_calls.extend(as_inner);
-        let (woken, subjects, length) = Default::default();
-        Self { lines, call, as_inner, woken, subjects, length, is_waiting: false, is_served: false }
+    pub(super) fn new(lines: &'a Lines, call: Arc<Call>) -> Self {
+        let rank = (Reverse(call.depth), call.age, lines.numbers.fetch_add(1, Relaxed));
+        Self { lines, call, rank, state: None, is_served: false }
     }
 
-    /// Encloses a poll of the call's function.
-    pub(super) fn running<T>(&self, poll: impl FnOnce() -> T) -> T {
-        RUNNING.sync_scope((!self.subjects.is_empty() || self.as_inner.is_some()).then_some(self.call), poll)
+    /// Asks for a turn with these claims in place of any others. Returns whether the call may run now.
+    pub(super) fn ask(&mut self, read: &Subjects, written: &Subjects) -> bool {
+        let mut state = lock(self.state.get_or_insert_with(|| self.lines.here()));
+        state.places.entry(self.rank).or_insert_with(|| Place {
+            call: Arc::clone(&self.call),
+            claims: Vec::new(),
+            line: None,
+            has_lost: false,
+            awaited: BTreeSet::new(),
+            awaiting: Vec::new(),
+            has_awaited: false,
+            ends_at: None,
+            served: Arc::default(),
+            woken: Arc::default(),
+        });
+        let read = read.iter().map(|subject| (Arc::clone(subject), false));
+        let claims = read.chain(written.iter().map(|subject| (Arc::clone(subject), true)));
+        state.renew(self.rank, claims.collect(), true)
     }
 
-    /// Gives up any other subjects, and asks to have these for some time. Returns whether it has them now.
-    pub(super) fn ask(&mut self, subjects: Vec<Subject>, length: Duration) -> bool {
-        let mut state = self.lines.lock();
-        self.leave(&mut state);
-        for subject in &subjects {
-            state.lines.entry(subject.clone()).or_default().waiting.insert(self.call, self.woken.clone());
-        }
-        (self.subjects, self.length) = (subjects, length);
-        self.take(&mut state)
-    }
-
-    pub(super) fn step_back(&mut self) {
-        let mut state = self.lines.lock();
-        self.leave(&mut state);
-        self.call = NEXT_CALL.fetch_add(1, Relaxed);
-    }
-
-    /// Waits for the turn, or the deadline. No time counts while the line moves.
-    pub(super) async fn wait(&mut self, deadline: &mut Instant) {
-        let grace = *deadline - Instant::now();
-        while self.is_waiting {
-            let until = {
-                let (mut state, now) = (self.lines.lock(), Instant::now());
-                let served = self.own(&state).filter_map(|line| line.served_at);
-                *deadline = served.map(|at| at + grace).fold(*deadline, Ord::max);
-                if *deadline <= now || self.take(&mut state) {
-                    return;
-                }
-                let is_last = self.own(&state).any(|line| line.ends_with(self.call));
-                if is_last { Ord::min(*deadline, now + TURN_LOOK_INTERVAL) } else { *deadline }
-            };
-            // The next look tells what has ended the wait.
-            let _ = timeout_at(until, self.woken.notified()).await;
+    pub(super) fn prolong(&self, by: Duration) {
+        if let Some(state) = &self.state
+            && let Some(ends_at) = &mut lock(state).place(self.rank).ends_at
+        {
+            *ends_at += by;
         }
     }
 
-    fn own<'s>(&'s self, state: &'s State) -> impl Iterator<Item = &'s Line> {
-        self.subjects.iter().filter_map(|subject| state.lines.get(subject))
+    pub(super) fn leave(&mut self) {
+        self.ask(&Subjects::new(), &Subjects::new());
     }
 
-    fn take(&mut self, state: &mut State) -> bool {
-        let has_inner = |holder| state.inner_calls.range((holder, 0)..(holder + 1, 0)).next().is_some();
-        let may_pass = |line: &Line| self.as_inner.is_some() && line.holder.is_some_and(has_inner);
-        let is_admitted = self.own(state).all(|line| line.admits(self.call) || may_pass(line));
-        for subject in self.subjects.iter().filter(|_| is_admitted) {
-            let Some(line) = state.lines.get_mut(subject) else { continue };
-            (line.holder, line.stalls_at) = (Some(self.call), Some(Instant::now() + self.length));
-            line.remove(self.call);
+    /// Notes that the call has lost a run that began in its turn.
+    pub(super) fn note_loss(&self) {
+        if let Some(state) = &self.state {
+            lock(state).place(self.rank).has_lost = true;
         }
-        self.is_waiting = !is_admitted;
-        is_admitted
     }
 
-    fn leave(&mut self, state: &mut State) {
-        for subject in self.subjects.drain(..) {
-            let Some(line) = state.lines.get_mut(&subject) else { continue };
-            if line.holder == Some(self.call) {
-                (line.holder, line.stalls_at) = (None, Some(Instant::now() + self.length));
-            }
-            line.remove(self.call);
-            if line.holder.is_none() && line.waiting.is_empty() {
-                state.lines.remove(&subject);
+    /// Returns when a request of a rival with a turn was last overdue. The call need not have been in its
+    /// line: it may have let a younger rival's run end, or have passed a turn that had run out.
+    pub(super) fn last_overdue_of_rivals(&self) -> Option<Instant> {
+        let state = lock(self.state.as_ref()?);
+        let lines = state.places[&self.rank].opposites().filter_map(|claim| state.lines.get(&claim));
+        lines.filter_map(|line| line.last_overdue(&state.places)).max()
+    }
+
+    /// Waits for the turn, and returns whether it has come in time.
+    pub(super) async fn wait(&self) -> bool {
+        let Some(state) = &self.state else { return true };
+        let (served, woken) = {
+            let own = &lock(state).places[&self.rank];
+            (Arc::clone(&own.served), Arc::clone(&own.woken))
+        };
+        let _waiting = self.call.waiting(&served, true);
+        while let Some(left) = Some(self.call.left()).filter(|left| !left.is_zero()) {
+            let Some(patience) = lock(state).patience(self.rank, left) else { return true };
+            if timeout(patience.min(left), woken.notified()).await.is_err() {
+                lock(state).look(self.rank);
             }
         }
+        false
     }
 }
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        let mut state = self.lines.lock();
-        if let Some(entry) = &self.as_inner {
-            state.inner_calls.remove(entry);
+        self.call.end();
+        if let Some(state) = &self.state {
+            lock(state).end(self.rank, self.is_served);
         }
-        for subject in &self.subjects {
-            match state.lines.get_mut(subject) {
-                Some(line) if self.is_served => line.served_at = Some(Instant::now()),
-                Some(line)
-                    if line.holder == Some(self.call) && line.waiting.range(..self.call).next().is_none() =>
-                {
-                    line.rushes_until = Some(Instant::now() + RUSH_TIME)
-                }
-                _ => {}
-            }
-        }
-        self.leave(&mut state);
     }
 }
 
@@ -247,83 +412,113 @@ mod tests {
         task::{Context, Waker},
     };
 
+    use tokio::time::advance;
+
     use super::*;
 
-    const LENGTH: Duration = Duration::from_secs(1);
+    const SECOND: Duration = Duration::from_secs(1);
+    const QUICK: Duration = Duration::from_millis(4);
 
-    fn asking<'a>(lines: &'a Lines, keys: &[&str]) -> Turn<'a> {
-        let mut turn = Turn::new(lines);
-        turn.ask(keys.iter().map(|key| Subject::Cell(["t", key, "c"].map(String::from))).collect(), LENGTH);
+    fn subjects(keys: &str) -> Subjects {
+        keys.chars().map(|key| Arc::new(Subject::Row(RowName::new("t", &key.to_string())))).collect()
+    }
+
+    /// Begins a call that reads and writes the keys with these letters.
+    fn begin<'a>(lines: &'a Lines, keys: &str, run: Duration, outer: Option<&Turn<'_>>) -> Turn<'a> {
+        let call = Call::new(60 * SECOND, true, outer.map(|outer| Arc::clone(&outer.call)));
+        call.state().run = run;
+        let mut turn = Turn::new(lines, Arc::new(call));
+        turn.ask(&subjects(keys), &subjects(keys));
         turn
     }
 
-    fn has_turn(turn: &mut Turn<'_>) -> bool {
-        let mut deadline = Instant::now() + LENGTH;
-        pin!(turn.wait(&mut deadline)).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+    fn asking<'a>(lines: &'a Lines, keys: &str) -> Turn<'a> {
+        begin(lines, keys, QUICK, None)
+    }
+
+    fn may_run(turn: &Turn<'_>) -> bool {
+        pin!(turn.wait()).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
+
+    fn finish(mut turn: Turn<'_>) {
+        turn.is_served = true;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_oldest_goes_first_unless_the_line_stands_still() {
+    async fn a_waiting_call_holds_nothing_and_then_lets_a_younger_run_end() {
         let lines = Lines::default();
-        let mut turns =
-            [&["a", "b"][..], &["b", "a"], &["a"], &["a"], &["c"]].map(|keys| asking(&lines, keys));
-        assert_eq!(turns.each_mut().map(has_turn), [true, false, false, false, true]);
-        let [mut first, mut turns @ ..] = turns;
-        first.is_served = true;
-        drop(first);
-        assert_eq!(turns.each_mut().map(has_turn), [true, false, false, true]);
-        tokio::time::advance(LENGTH).await;
-        assert_eq!(turns.each_mut().map(has_turn), [true, false, true, true]);
-        drop(turns);
-        assert!(lines.lock().lines.is_empty());
+        let [on_a, both, on_b, next_on_b] = ["a", "ab", "b", "b"].map(|keys| asking(&lines, keys));
+        assert_eq!([&on_a, &both, &on_b, &next_on_b].map(may_run), [true, false, true, false]);
+        finish(on_a);
+        assert!(!may_run(&both));
+        finish(on_b);
+        assert_eq!([&both, &next_on_b].map(may_run), [true, false]);
+        drop((both, next_on_b));
+        let state = lines.here();
+        let state = lock(&state);
+        assert!(state.lines.is_empty() && state.places.is_empty());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn crossed_inner_calls_wait_for_no_standstill() {
+    async fn readers_are_rivals_only_of_writers() {
         let lines = Lines::default();
-        let [on_a, mut on_b, mut behind] = ["a", "b", "b"].map(|key| asking(&lines, &[key]));
-        let mut first = on_a.running(|| asking(&lines, &["b"]));
-        assert!(!has_turn(&mut first));
-        assert!(has_turn(&mut on_b.running(|| asking(&lines, &["a"]))));
-        on_b.is_served = true;
-        drop(on_b);
-        assert_eq!([&mut behind, &mut first].map(has_turn), [false, true]);
-        drop(first);
-        assert!(lines.lock().inner_calls.is_empty());
+        let mut turns = [(); 3].map(|()| asking(&lines, ""));
+        let asked =
+            turns.iter_mut().zip(["x", "y", "a"]).map(|(turn, key)| turn.ask(&subjects("a"), &subjects(key)));
+        assert_eq!(Vec::from_iter(asked), [true, true, false]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_rival_that_was_served_moves_the_deadline() {
+    async fn the_youngest_follows_a_turn_that_has_run_out_or_was_dropped() {
+        let lines = Lines::default();
+        let [_stuck, old, middle, young] = [(); 4].map(|()| asking(&lines, "a"));
+        assert!(young.wait().await && !may_run(&old));
+        drop(young);
+        assert_eq!([&middle, &old].map(may_run), [true, false], "the old one lets that run end");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn quick_calls_pass_a_slow_one_once_it_has_lost() {
+        let lines = Lines::default();
+        let slow = begin(&lines, "a", SECOND, None);
+        assert!(!may_run(&asking(&lines, "a")));
+        slow.note_loss();
+        assert!(may_run(&asking(&lines, "a")) && !may_run(&begin(&lines, "a", SECOND, None)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn crossed_inner_calls_do_not_wait_for_their_callers() {
+        let lines = Lines::default();
+        let [on_a, on_b] = ["a", "b"].map(|key| asking(&lines, key));
+        let first = begin(&lines, "b", QUICK, Some(&on_a));
+        assert!(!may_run(&first));
+        assert!(may_run(&begin(&lines, "a", QUICK, Some(&on_b))));
+        finish(on_b);
+        assert!(may_run(&first));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_outside_the_line_learns_that_a_younger_rival_hangs() {
+        let lines = Lines::default();
+        let [mut old, young] = ["", "a"].map(|keys| asking(&lines, keys));
+        let _commit = young.call.requesting();
+        assert!(!old.ask(&subjects("a"), &subjects("a")) && old.last_overdue_of_rivals().is_none());
+        advance(SECOND).await;
+        assert!(old.last_overdue_of_rivals().is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_rival_that_was_served_stops_the_clock() {
         for is_served in [false, true] {
-            let (lines, now) = (Lines::default(), Instant::now());
-            let ([mut first, mut second], mut deadline) =
-                ([(); 2].map(|()| asking(&lines, &["a"])), now + LENGTH);
+            let lines = Lines::default();
+            let [mut first, second] = [(); 2].map(|()| begin(&lines, "a", SECOND, None));
             first.is_served = is_served;
             let rival = async {
-                tokio::time::sleep(LENGTH / 2).await;
+                advance(SECOND).await;
                 drop(first);
             };
-            tokio::join!(second.wait(&mut deadline), rival);
-            assert_eq!(deadline > now + LENGTH, is_served);
+            assert!(tokio::join!(biased; second.wait(), rival).0);
+            assert_eq!(second.call.spent() < SECOND, is_served);
         }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_youngest_follows_a_call_that_has_run_out_of_time() {
-        let lines = Lines::default();
-        let [first, mut turns @ ..] = [(); 3].map(|()| asking(&lines, &["a"]));
-        drop(first);
-        assert_eq!(turns.each_mut().map(has_turn), [false, true]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_young_call_that_is_dropped_lets_no_further_one_pass() {
-        let lines = Lines::default();
-        let [first, mut old, mut middle, mut young] = [(); 4].map(|()| asking(&lines, &["a"]));
-        drop(first);
-        assert!(has_turn(&mut young));
-        tokio::time::advance(RUSH_TIME).await;
-        drop(young);
-        assert_eq!([&mut middle, &mut old].map(has_turn), [false, true]);
     }
 }

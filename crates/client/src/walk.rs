@@ -42,32 +42,33 @@ impl Walk {
         ]
     }
 
-    /// Leaves only the entries that follow a name.
+    /// Leaves only the entries that follow a name. A group sorts by its own name, and stays or goes whole.
     pub(super) fn begin_after(&mut self, name: &str, bounds: &mut ScanOptions) {
-        if self.order == ListOrder::Reverse {
-            // Nodes ignore an empty bound.
-            if bounds.to.as_deref().is_none_or(|to| to.is_empty() || name < to) {
-                bounds.to = Some(name.to_owned());
-            }
-            return;
-        }
-        self.order = ListOrder::Name;
         let delimiter = self.delimiter.clone().filter(|delimiter| !delimiter.is_empty());
         let fold =
             delimiter.map(|delimiter| Fold { prefix: bounds.prefix.clone().unwrap_or_default(), delimiter });
-        // A group sorts before all of its names, so the list has passed the whole group.
-        let mut first = match fold.and_then(|fold| fold.apply(name)) {
-            Some(group) => after_prefix(group),
-            None => Some(after_name(name)),
-        };
-        // Nodes refuse a bound that is longer than a name can be.
-        while let Some(long) = first.as_mut().filter(|first| first.len() > MAX_NAME_BYTES) {
-            long.truncate((0..=MAX_NAME_BYTES).rfind(|at| long.is_char_boundary(*at)).unwrap_or(0));
-            first = after_prefix(long);
+        let group = fold.and_then(|fold| fold.apply(name));
+        if self.order == ListOrder::Reverse {
+            let end = match group.filter(|group| *group != name) {
+                Some(group) => shortened(after_prefix(group)),
+                None => Some(name.to_owned()),
+            };
+            // Nodes ignore an empty bound.
+            bounds.to = bounds.to.take().filter(|to| !to.is_empty()).into_iter().chain(end).min();
+            return;
         }
-        match first {
+        self.order = ListOrder::Name;
+        match shortened(group.map_or_else(|| Some(after_name(name)), after_prefix)) {
             Some(first) => bounds.from = bounds.from.take().max(Some(first)),
             None => (bounds.from, bounds.to) = (Some(name.to_owned()), Some(name.to_owned())),
         }
     }
+}
+
+/// Returns the lowest name from a bound on, because nodes refuse a bound that is longer than a name can be.
+fn shortened(mut bound: Option<String>) -> Option<String> {
+    while let Some(long) = bound.as_ref().filter(|bound| bound.len() > MAX_NAME_BYTES) {
+        bound = after_prefix(&long[..(0..=MAX_NAME_BYTES).rfind(|at| long.is_char_boundary(*at))?]);
+    }
+    bound
 }

@@ -1,4 +1,4 @@
-//! The commands `transact` and `crowd`, whose functions take lists of steps.
+//! The commands `transact`, `mix` and `crowd`, whose functions take lists of steps.
 
 use std::time::{Duration, Instant};
 
@@ -6,9 +6,9 @@ use quoring_client::{
     Client, Error, Key, LockGuard, Tx, TxPutOptions,
     serde_json::{Value, json},
 };
-use tokio::task::LocalSet;
+use tokio::{task::LocalSet, time::sleep};
 
-use super::{Command, Outcome, rows::shown_columns, shown, shown_all, unless_missing};
+use super::{Command, Outcome, failure, rows::shown_columns, shown, shown_all, unless_missing};
 
 /// The function's own error.
 #[derive(Debug, thiserror::Error)]
@@ -16,16 +16,48 @@ use super::{Command, Outcome, rows::shown_columns, shown, shown_all, unless_miss
 pub(super) struct Unequal;
 
 pub(super) async fn run(client: &Client, guard: Option<&LockGuard>, command: &Command) -> Outcome {
-    let (steps, mut runs) = (command.0["steps"].as_array().ok_or("no steps")?, 0);
-    let function = |tx| {
-        runs += 1;
-        Box::pin(take_steps(client, tx, steps, runs))
-    };
-    let seen = match command.0["fenced"] == true {
-        true => guard.ok_or("no lock")?.transact_with(function).await?,
-        false => client.transact_with(function).await?,
-    };
+    let mut runs = 0;
+    let seen = run_counted(client, guard, command, &mut runs).await?;
     Ok(json!({"runs": runs, "seen": seen}))
+}
+
+async fn run_counted(
+    client: &Client,
+    guard: Option<&LockGuard>,
+    command: &Command,
+    runs: &mut u64,
+) -> Outcome<Vec<Value>> {
+    let steps = command.0["steps"].as_array().ok_or("no steps")?;
+    let function = |tx| {
+        *runs += 1;
+        Box::pin(take_steps(client, tx, steps, *runs))
+    };
+    if command.0["fenced"] == true {
+        guard.ok_or("no lock")?.transact_with(function).await
+    } else if command.0["timeout"].is_number() {
+        client.with_timeout(command.seconds("timeout")).transact_with(function).await
+    } else {
+        client.transact_with(function).await
+    }
+}
+
+pub(super) async fn mix(client: &Client, command: &Command) -> Outcome {
+    let (tasks, mut all) = (LocalSet::new(), Vec::new());
+    let begin = |call: &Value| tasks.spawn_local(run_later(client.clone(), Command(call.clone())));
+    let calls: Vec<_> = command.0["calls"].as_array().ok_or("no calls")?.iter().map(begin).collect();
+    for call in calls {
+        all.push(tasks.run_until(call).await?);
+    }
+    Ok(all.into())
+}
+
+async fn run_later(client: Client, command: Command) -> Value {
+    sleep(command.seconds("after")).await;
+    let mut runs = 0;
+    let result = run_counted(&client, None, &command, &mut runs).await;
+    let mut answer = result.map_or_else(|error| failure(&*error), |_| json!({}));
+    answer["runs"] = runs.into();
+    answer
 }
 
 pub(super) async fn crowd(client: &Client, command: &Command) -> Outcome {
@@ -81,10 +113,12 @@ async fn take_steps(client: &Client, tx: Tx, steps: &[Value], run: u64) -> Outco
                 let number = tx.get(key).await?.map_or(Some(0), |got| got.number()).ok_or("no number")?;
                 tx.put(key, (number + 1).to_string().into())?;
             }
-            "outside" | "outside_cell" | "nested" if Some(run) > step.0["runs"].as_u64() => {}
+            "outside" | "outside_cell" | "outside_add" | "nested" if Some(run) > step.0["runs"].as_u64() => {}
             "nested" => Box::pin(self::run(client, None, &step)).await.map(drop)?,
             "outside" => write_outside(client, key, &step).await?,
             "outside_cell" => write_outside(client, step.cell(), &step).await?,
+            "outside_add" => client.add(key, 1).await.map(drop)?,
+            "sleep" => sleep(step.seconds("seconds")).await,
             "stop_at" => {
                 let items = seen.last().and_then(Value::as_array).ok_or("no list")?;
                 if Some(items.len() as u64) >= step.0["count"].as_u64() {

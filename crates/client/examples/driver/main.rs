@@ -107,6 +107,9 @@ async fn connect(command: &Command) -> Outcome<Client> {
     if let Some(path) = command.0["token_file"].as_str() {
         builder = builder.token_file(path);
     }
+    if let Some(count) = command.0["max_connections"].as_u64() {
+        builder = builder.max_connections(usize::try_from(count)?.try_into()?);
+    }
     if command.0["straight_to_leaders"] == true {
         builder = builder.straight_to_leaders();
     }
@@ -214,6 +217,7 @@ impl Driver {
                 let put = Transaction::new().then(BatchOp::put(command.key(), command.value()));
                 self.guard.as_ref().ok_or("no lock")?.transact(&put).await?;
             }
+            "mix" => return functions::mix(&client, command).await,
             "crowd" => return functions::crowd(&client, command).await,
             "transact" => return functions::run(&client, self.guard.as_ref(), command).await,
             "until_lost" => drop(self.guard.as_ref().ok_or("no lock")?.lost().await),
@@ -251,6 +255,11 @@ fn kind_of(error: &Error) -> &'static str {
     }
 }
 
+fn failure(error: &(dyn StdError + 'static)) -> Value {
+    let other = if error.is::<functions::Unequal>() { "Unequal" } else { "BadInput" };
+    json!({"error": error.downcast_ref().map_or(other, kind_of), "text": error.to_string()})
+}
+
 fn main() -> Outcome<()> {
     // Leases are renewed on the runtime's own threads while this one waits for a command.
     let (runtime, mut driver) = (tokio::runtime::Runtime::new()?, Driver::default());
@@ -259,12 +268,7 @@ fn main() -> Outcome<()> {
         let command = Command(serde_json::from_str(&line?)?);
         let answer = match runtime.block_on(Box::pin(driver.run(&command))) {
             Ok(result) => json!({ "result": result }),
-            Err(error) if error.is::<functions::Unequal>() => {
-                json!({"error": "Unequal", "text": error.to_string()})
-            }
-            Err(error) => {
-                json!({"error": error.downcast_ref().map_or("BadInput", kind_of), "text": error.to_string()})
-            }
+            Err(error) => failure(&*error),
         };
         println!("{answer}");
     }

@@ -3,6 +3,7 @@
 
 mod merge;
 mod names;
+mod outside;
 mod ranges;
 mod reads;
 mod rivalry;

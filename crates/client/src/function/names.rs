@@ -1,6 +1,6 @@
 //! The names of cells, and the spans of them that a function reads at once.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use quoring_api::{
     command::{KV_COLUMN, KV_TABLE},
@@ -34,8 +34,8 @@ impl CellName {
         RowName::new(&self.table, &self.row)
     }
 
-    pub(super) fn subject(&self) -> Subject {
-        Subject::Cell([&self.table, &self.row, &self.column].map(String::clone))
+    pub(super) fn subject(&self) -> Arc<Subject> {
+        Arc::new(Subject::Cell([&self.table, &self.row, &self.column].map(String::clone)))
     }
 
     fn is_flat(&self) -> bool {

@@ -1,6 +1,6 @@
 //! What one run of a function has read, and the conditions under which all of that still holds.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use quoring_api::{command::Version, names::NameRange};
 
@@ -11,7 +11,7 @@ use super::{
 use crate::{
     BatchReply, RangeCondition, Transaction,
     listing::{Extent, ListJson, RowName},
-    turns::Subject,
+    turns::{Subject, Subjects},
 };
 
 /// The read of a range or of a row.
@@ -25,11 +25,11 @@ pub(super) struct Listed {
 }
 
 impl Listed {
-    fn subject(&self) -> Subject {
-        match &self.extent {
+    fn subject(&self) -> Arc<Subject> {
+        Arc::new(match &self.extent {
             Extent::Range(range) => Subject::Range(range.clone()),
             Extent::Row(row) => Subject::Row(row.clone()),
-        }
+        })
     }
 }
 
@@ -47,7 +47,7 @@ pub(super) struct Reads {
 
 impl Reads {
     /// Returns the version at which a cell was read, if it was; 0 for an absent cell.
-    fn version(&self, cell: &CellName) -> Option<Version> {
+    pub(super) fn version(&self, cell: &CellName) -> Option<Version> {
         let is_read =
             || self.single.contains_key(cell) || self.lists.iter().any(|list| list.span.contains(cell));
         self.present.get(cell).map(|known| known.version).or_else(|| is_read().then_some(0))
@@ -63,6 +63,12 @@ impl Reads {
         let span = Span::of_row(row);
         self.lists.iter().any(|list| list.span.intersect(&span).is_some())
             && span.among(&self.present).all(|(_, known)| known.bytes.is_some())
+    }
+
+    /// Returns whether any cell of a row has been read, be it as absent.
+    pub(super) fn depends_on_row(&self, row: &RowName) -> bool {
+        Span::of_row(row).among(&self.single).next().is_some()
+            || self.lists.iter().any(|list| list.span.has_row(row))
     }
 
     /// Returns the names with which a list of `span` begins, as far as an earlier list has read them.
@@ -120,18 +126,15 @@ impl Reads {
     }
 
     /// Returns the subjects of the conditions that a commit of these writes makes false.
-    pub(super) fn changed_by(&self, writes: &Writes) -> Vec<Subject> {
+    pub(super) fn changed_by(&self, writes: &Writes) -> Subjects {
         let cells = self.single.keys().filter(|cell| writes.changes(cell)).map(CellName::subject);
         let lists = self.lists.iter().filter(|list| writes.changes_any(&list.span));
         cells.chain(lists.map(Listed::subject)).collect()
     }
 
-    /// Returns the subject of the condition with this index.
-    pub(super) fn subject(&self, index: usize) -> Option<Subject> {
-        match self.single.keys().nth(index) {
-            Some(cell) => Some(cell.subject()),
-            None => self.lists.get(index - self.single.len()).map(Listed::subject),
-        }
+    /// Returns the subjects of all conditions.
+    pub(super) fn subjects(&self) -> impl Iterator<Item = Arc<Subject>> {
+        self.single.keys().map(CellName::subject).chain(self.lists.iter().map(Listed::subject))
     }
 
     pub(super) fn add_conditions(&self, mut transaction: Transaction) -> Transaction {

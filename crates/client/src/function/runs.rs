@@ -7,18 +7,22 @@ use std::{
     future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     pin::pin,
+    sync::Arc,
     task::Poll,
 };
 
 use quoring_api::error::Outcome;
-use tokio::time::{Instant, timeout_at};
 
 use super::{
+    outside::MAX_SPOILED_RUNS,
     rivalry::Rivalry,
     source::Source,
     tx::{Run, Tx},
 };
-use crate::{Client, Error, FailedItem, LockGuard, Lost, Transaction};
+use crate::{
+    Client, Consistency, Error, FailedItem, LockGuard, Lost, Transaction,
+    calls::{Call, SCOPE, Scope},
+};
 
 /// Ends a run even if its call is cancelled.
 struct Ending(Tx);
@@ -37,12 +41,16 @@ impl Client {
     /// A run may see an inconsistent state, but its result, error or panic then does not reach the caller. If
     /// a call of the `Tx` fails, the caller gets that error, whatever the function makes of it.
     ///
-    /// All runs share the client's [timeout](crate::Builder::timeout), at which the function is dropped. If
-    /// it has had conflicts, the error is [`Error::is_precondition_failed`]. A commit that has begun gets a
-    /// timeout of its own to learn its outcome, and otherwise is [`Error::may_have_been_applied`].
+    /// All runs share the client's [timeout](crate::Builder::timeout), at which the function is dropped. The
+    /// error is [`Error::is_precondition_failed`] if conflicts have used the time up, and otherwise
+    /// [`Error::is_transient`]. A commit that has begun gets a timeout of its own to learn its outcome, and
+    /// otherwise is [`Error::may_have_been_applied`].
     ///
-    /// Functions of one client that change what they both read take turns. The timeout does not count the
-    /// wait behind functions that get through. Use `tokio::time::timeout` for a fixed deadline.
+    /// Functions of one client take turns if one writes what the other reads. The timeout does not count the
+    /// wait behind calls that get through, but one from [`Client::with_timeout`] counts the wait for a turn.
+    ///
+    /// A write through a client, in the function's own task, may change what the function has read. Once such
+    /// writes have spoiled three runs, the call ends with a conflict that names the cell.
     ///
     /// ```no_run
     /// # use quoring_client::{Client, Error, Key, ListOptions, Names};
@@ -74,57 +82,73 @@ impl Client {
         E: From<Error>,
         F: Future<Output = Result<T, E>>,
     {
-        let mut rivalry = Rivalry::new(&self.lines, Instant::now() + self.timeout());
-        let (mut source, mut has_writes) = (Source::default(), false);
+        let (outer, runs) = Scope::current().map(|around| (around.call, around.runs)).unzip();
+        let call = Arc::new(Call::new(self.timeout(), !self.has_own_timeout, outer));
+        let own =
+            Arc::new(Scope { call: Arc::clone(&call), runs: runs.unwrap_or_default(), is_transaction: true });
+        let mut client = self.with_consistency(Consistency::Linearizable);
+        client.scope = Some(Arc::clone(&own));
+        let mut rivalry = Rivalry::new(&self.lines, &call);
+        let (mut source, mut has_writes, mut spoiled_runs) = (Source::default(), false, 0);
         loop {
+            rivalry.begin_run();
             if rivalry.conflicts > 0 {
-                rivalry.began = Instant::now();
-                let Ok(fetched) =
-                    timeout_at(rivalry.deadline, Box::pin(source.fetch_again(self, has_writes))).await
+                let Some(fetched) = call.within(Box::pin(source.fetch_again(&client, has_writes))).await
                 else {
                     break;
                 };
                 source = fetched?;
             }
-            let tx = Ending(Tx::begin(self, source));
+            let mut run = Run { source, ..Run::default() };
+            run.outside.is_forbidden = spoiled_runs == MAX_SPOILED_RUNS;
+            let tx = Ending(Tx::begin(client.clone(), run));
+            let mut scope = Scope { is_transaction: false, ..Scope::clone(&own) };
+            scope.runs.push(Arc::new(tx.0.clone()));
             let mut running = pin!(async { function(tx.0.clone()).await });
-            let caught = poll_fn(|context| {
-                let poll = AssertUnwindSafe(|| running.as_mut().poll(context));
-                match rivalry.turn.running(|| catch_unwind(poll)) {
+            let caught =
+                poll_fn(|context| match catch_unwind(AssertUnwindSafe(|| running.as_mut().poll(context))) {
                     Ok(poll) => poll.map(Ok),
                     Err(panic) => Poll::Ready(Err(panic)),
-                }
-            });
-            let Ok(result) = timeout_at(rivalry.deadline, caught).await else { break };
+                });
+            let Some(result) = call.within(SCOPE.scope(scope, caught)).await else { break };
             let has_succeeded = matches!(result, Ok(Ok(_)));
             let mut run = tx.0.end();
-            let contested = run.reads.changed_by(&run.writes);
             has_writes = !run.writes.is_empty();
-            let mut failed = None;
-            if !has_succeeded || run.failure.is_some() || rivalry.may_commit(&contested).await {
-                let concluded = Box::pin(self.conclude(&mut run, has_succeeded, fence)).await;
-                rivalry.turn.is_served = concluded.as_ref().err().is_none_or(Error::is_refused);
-                match concluded {
-                    Ok(()) => return result.unwrap_or_else(|panic| resume_unwind(panic)),
-                    Err(error) if error.may_have_been_applied() => return Err(error.into()),
+            if !has_succeeded || run.failure.is_some() || rivalry.before_commit(&run.reads, &run.writes).await
+            {
+                let error = match Box::pin(client.conclude(&mut run, has_succeeded, fence)).await {
+                    Ok(()) => {
+                        // A function that refuses a sold-out order moves its line on, too.
+                        rivalry.turn.is_served = true;
+                        return result.unwrap_or_else(|panic| resume_unwind(panic));
+                    }
+                    Err(error) if error.may_have_been_applied() => Some(error),
                     Err(error) if fence.is_some() && error.failed() == Some(FailedItem::Condition(0)) => {
-                        return Err(Error::lease_lost(error.server(), Lost::Released).into());
+                        Some(Error::lease_lost(error.server(), Lost::Released))
                     }
-                    Err(error) if error.is_precondition_failed() => {
-                        if let Some(FailedItem::Condition(index)) = error.failed() {
-                            failed = run.reads.subject(index - usize::from(fence.is_some()));
-                        }
-                    }
-                    Err(error) => return Err(error.into()),
+                    Err(error) => Some(error).filter(|error| !error.is_outdated()),
+                };
+                if let Some(error) = error {
+                    rivalry.turn.is_served = !error.is_passing();
+                    return Err(error.into());
                 }
             }
-            drop((result, run.reads, run.writes));
-            source = run.source;
-            if !Box::pin(rivalry.after_conflict(failed, contested, has_writes)).await {
+            drop(result);
+            if let Some(most) = run.outside.most_runs() {
+                spoiled_runs += 1;
+                if spoiled_runs >= most {
+                    rivalry.turn.is_served = true;
+                    return Err(Error::spoiled(self.server(), run.outside.explain()).into());
+                }
+            }
+            // A write through the client would outdate what was fetched before the run, and fail each commit.
+            source = if has_writes && run.outside.has_any { Source::default() } else { run.source };
+            if !Box::pin(rivalry.after_conflict(run.reads, run.writes)).await {
                 break;
             }
         }
-        Err(Error::out_of_time(self.server(), self.timeout(), rivalry.conflicts).into())
+        Err(Error::out_of_time(self.server(), self.timeout(), rivalry.conflicts, rivalry.has_met_outage())
+            .into())
     }
 
     /// Commits a run, or else confirms its reads. A conflict is [`Error::is_precondition_failed`].
@@ -134,12 +158,12 @@ impl Client {
         has_succeeded: bool,
         fence: Option<&LockGuard>,
     ) -> Result<(), Error> {
-        let (reads, writes, mut failure) = (&run.reads, std::mem::take(&mut run.writes), run.failure.take());
+        let (reads, writes, mut failure) = (&run.reads, &mut run.writes, run.failure.take());
         // A node names the first condition that fails, and a conflict must not hide a lost lock.
         let conditions =
             || reads.add_conditions(fence.into_iter().fold(Transaction::new(), Transaction::if_held));
         if has_succeeded && failure.is_none() && !writes.is_empty() {
-            let commit = writes.into_operations().into_iter().fold(conditions(), Transaction::then);
+            let commit = writes.take_operations().into_iter().fold(conditions(), Transaction::then);
             match self.transact(&commit).await {
                 Ok(_) => return Ok(()),
                 // The shard records this verdict under the commit's key, so it holds for every attempt.

@@ -12,13 +12,14 @@ use tokio::task::coop::consume_budget;
 
 use super::{
     names::CellName,
+    outside::OutsideWrites,
     reads::Reads,
     source::Source,
     writes::{Change, TxPutOptions, Writes},
 };
 use crate::{
-    BatchOp, BatchReply, Bounds, Client, Consistency, Error, GetResponse, Key, Transaction, data::UNTYPED,
-    listing::RowName, value::now_ms,
+    BatchOp, BatchReply, Bounds, Client, Error, GetResponse, Key, Request, Server, Transaction,
+    calls::Outside, data::UNTYPED, listing::RowName, value::now_ms,
 };
 
 /// The store, as one run of a [transaction function](Client::transact_with) sees it.
@@ -39,6 +40,7 @@ pub(super) struct Run {
     pub(super) source: Source,
     pub(super) reads: Reads,
     pub(super) writes: Writes,
+    pub(super) outside: OutsideWrites,
     /// The first error of a call, which the function may have ignored.
     pub(super) failure: Option<Error>,
 }
@@ -149,9 +151,8 @@ impl Tx {
         Ok(exists)
     }
 
-    pub(super) fn begin(client: &Client, source: Source) -> Self {
-        let run = Arc::new(Mutex::new(Some(Run { source, ..Run::default() })));
-        Self { client: client.with_consistency(Consistency::Linearizable), run }
+    pub(super) fn begin(client: Client, run: Run) -> Self {
+        Self { client, run: Arc::new(Mutex::new(Some(run))) }
     }
 
     pub(super) fn end(&self) -> Run {
@@ -211,6 +212,34 @@ impl Tx {
             }
             Err(error) if error.is_not_found() => Ok(vec![None]),
             Err(error) => Err(error),
+        }
+    }
+}
+
+impl Outside for Tx {
+    fn note(
+        &self,
+        request: &Request,
+        servers: &[Server],
+        is_transaction: bool,
+    ) -> Result<Option<u64>, Error> {
+        let mut run = self.lock();
+        // A client of another cluster changes other cells.
+        let is_same_cluster = servers.iter().any(|server| self.client.servers().contains(server));
+        let Some(run) = run.as_mut().filter(|_| is_same_cluster) else { return Ok(None) };
+        let number = run.outside.note(request, &run.reads, is_transaction);
+        if number.is_some() && run.outside.is_forbidden {
+            return Err(run
+                .failure
+                .insert(Error::spoiled(self.client.server(), run.outside.explain()))
+                .clone());
+        }
+        Ok(number)
+    }
+
+    fn retract(&self, number: u64) {
+        if let Some(run) = self.lock().as_mut() {
+            run.outside.retract(number);
         }
     }
 }

@@ -1,6 +1,9 @@
 //! The buffered writes of a run: the operations that commit them, and what the function reads meanwhile.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use quoring_api::update::Refusal;
@@ -13,6 +16,7 @@ use super::{
 use crate::{
     BatchOp, BatchReply, Bounds, Key, Timestamp,
     listing::RowName,
+    turns::Subject,
     value::{now_ms, number},
 };
 
@@ -224,11 +228,18 @@ impl Writes {
         self.cells.get(cell).unwrap_or(&self.unwritten(cell)).applied_to(stored)
     }
 
-    pub(super) fn into_operations(self) -> Vec<BatchOp> {
-        let mut operations = self.hidden;
+    /// Returns the written cells and their rows.
+    pub(super) fn subjects(&self) -> impl Iterator<Item = Arc<Subject>> {
+        let rows = self.deleted_rows.iter().cloned().chain(self.cells.keys().map(CellName::row_name));
+        rows.map(|row| Arc::new(Subject::Row(row))).chain(self.cells.keys().map(CellName::subject))
+    }
+
+    /// Takes the operations of the commit. The names of the written cells and rows stay.
+    pub(super) fn take_operations(&mut self) -> Vec<BatchOp> {
+        let mut operations = std::mem::take(&mut self.hidden);
         operations.extend(self.deleted_rows.iter().map(|row| BatchOp::delete_row(&row.table, &row.row)));
-        for (cell, pending) in self.cells {
-            operations.extend(pending.into_operations(cell.key()));
+        for (cell, pending) in &mut self.cells {
+            operations.extend(std::mem::take(pending).into_operations(cell.key()));
         }
         operations
     }

@@ -52,13 +52,15 @@ async fn a_list_without_bounds_skips_the_earlier_names_of_an_older_node() {
 fn after_only_narrows_and_passes_a_whole_group() {
     let names = Names::prefix("app/").at_least("app/b").below("app/x");
     let forward = |name: &str| ListOptions::new(&names).after(name).delimiter("/").names();
-    let backward = |name: &str| ListOptions::new(&names).after(name).order(ListOrder::Reverse).names();
+    let backward =
+        |name: &str| ListOptions::new(&names).after(name).delimiter("/").order(ListOrder::Reverse).names();
     assert_eq!([forward(""), forward("app/a"), backward(""), backward("b")], [(); 4].map(|()| names.clone()));
     assert_eq!(forward("app/db"), names.clone().at_least("app/db\0"));
     assert_eq!(
         [forward("app/db/"), forward("app/db/host")],
         [(); 2].map(|()| names.clone().at_least("app/db0"))
     );
+    assert_eq!(backward("app/db/host"), names.clone().below("app/db0"));
     assert_eq!(backward("app/db/"), names.clone().below("app/db/"));
 }
 

@@ -30,8 +30,8 @@ async fn a_full_pool_holds_up_no_renewal_probe_or_wait() {
     let server = listen(router).await;
     let client = builder(&[&server]).max_connections(NonZeroUsize::MIN).build().unwrap();
     let (_lease, pool) = (client.keep_lease(10 * MINUTE).await.unwrap(), client.pool());
-    let mut permits = vec![pool.permit(false).await.unwrap()];
-    while let Some(permit) = pool.permit(true).await {
+    let (_ticket, mut permits) = (pool.calls.enter(&mut gate::Caller::new(None), MINUTE).await, Vec::new());
+    while let Some(permit) = pool.renewal_permit().await {
         permits.push(permit);
     }
     skip(4 * MINUTE).await;
@@ -52,7 +52,7 @@ async fn a_full_pool_holds_up_no_renewal_probe_or_wait() {
 #[tokio::test(start_paused = true)]
 async fn the_deadline_covers_the_wait_for_a_session() {
     let client = patient(&[&unreachable_server().await]).session().clone();
-    let _turn = client.session.as_ref().unwrap().turn.lock().await;
+    let _ticket = client.session.as_ref().unwrap().gate.enter(&mut gate::Caller::new(None), MINUTE).await;
     let error = timeout(MINUTE, client.put(KEY, Bytes::new())).await.unwrap().unwrap_err();
     assert!(error.to_string().starts_with("the call was not sent"), "{error}");
 }

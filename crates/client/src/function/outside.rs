@@ -1,0 +1,202 @@
+//! Notices when a function changes what it has read through a client, and not through its transaction.
+//!
+//! Such a write spoils its own run. For example, a function reads a balance and calls `client.add` for
+//! `tx.add`. Each run charges the account and then fails to commit, so running it until the timeout would
+//! charge hundreds of times.
+
+use std::collections::BTreeMap;
+
+use http::Method;
+use percent_encoding::percent_decode_str;
+use serde::{Deserialize, de::IgnoredAny};
+
+use super::{
+    names::{CellName, Span},
+    reads::Reads,
+};
+use crate::{
+    Key, Request,
+    listing::{RangeJson, RowName},
+};
+
+pub(super) const MAX_SPOILED_RUNS: u32 = 3;
+
+#[derive(Debug)]
+enum Written {
+    Cell(CellName),
+    Row(RowName),
+}
+
+#[derive(Debug)]
+struct Spoiler {
+    written: Written,
+    /// Whether a further function has committed the write.
+    is_transaction: bool,
+}
+
+/// The writes with which one run has changed its own reads.
+#[derive(Debug, Default)]
+pub(super) struct OutsideWrites {
+    /// Whether the run has written outside at all, also before its reads.
+    pub(super) has_any: bool,
+    /// Whether a write that would spoil the run is refused.
+    pub(super) is_forbidden: bool,
+    spoilers: BTreeMap<u64, Spoiler>,
+    last_number: u64,
+}
+
+impl OutsideWrites {
+    /// Returns a number for a write that spoils the run.
+    pub(super) fn note(&mut self, request: &Request, reads: &Reads, is_transaction: bool) -> Option<u64> {
+        self.has_any = true;
+        let written = written_by(request, reads)?.into_iter().find(|written| match written {
+            Written::Cell(cell) => reads.version(cell).is_some(),
+            Written::Row(row) => reads.depends_on_row(row),
+        })?;
+        self.last_number += 1;
+        self.spoilers.insert(self.last_number, Spoiler { written, is_transaction });
+        Some(self.last_number)
+    }
+
+    pub(super) fn retract(&mut self, number: u64) {
+        self.spoilers.remove(&number);
+    }
+
+    /// Returns the number of spoiled runs that ends the call, if this run is one.
+    pub(super) fn most_runs(&self) -> Option<u32> {
+        // A function may run further functions, so it gets a last run, in which such a commit is refused.
+        let gets_last_run = self.spoilers.values().all(|spoiler| spoiler.is_transaction);
+        (!self.spoilers.is_empty()).then_some(MAX_SPOILED_RUNS + u32::from(gets_last_run))
+    }
+
+    pub(super) fn explain(&self) -> String {
+        let Some(Spoiler { written, is_transaction }) = self.spoilers.values().next() else {
+            return String::new();
+        };
+        let name = match written {
+            Written::Cell(cell) => match cell.key() {
+                Key::Flat(key) => format!("{key:?}"),
+                Key::Cell { table, row, column } => format!("{:?}", (table, row, column)),
+            },
+            Written::Row(RowName { table, row }) => format!("{:?}", (table, row)),
+        };
+        let by = if *is_transaction { "a further function" } else { "the client" };
+        format!(
+            "the function reads {name} and then changes it through {by}, which has spoiled {MAX_SPOILED_RUNS} \
+             of its runs; those outside writes were applied, and the function's transaction was not; write \
+             through the function's transaction"
+        )
+    }
+}
+
+/// An operation or a message.
+#[derive(Deserialize)]
+struct Item {
+    #[serde(alias = "type")]
+    op: String,
+    key: Option<String>,
+    table: Option<String>,
+    row: Option<String>,
+    column: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Operations {
+    then: Vec<Item>,
+}
+
+impl Item {
+    fn written(self) -> Option<Written> {
+        // A new TTL changes no version.
+        if matches!(&*self.op, "get" | "GET" | "list" | "touch") {
+            return None;
+        }
+        Some(match (self.key, self.column) {
+            (Some(key), _) => cell(Key::Flat(&key)),
+            (None, Some(column)) => cell(Key::cell(&self.table?, &self.row?, &column)),
+            (None, None) => Written::Row(RowName { table: self.table?, row: self.row? }),
+        })
+    }
+}
+
+fn cell(key: Key<'_>) -> Written {
+    Written::Cell(CellName::of(key))
+}
+
+/// Reads the request itself, so that no kind of call can be forgotten.
+fn written_by(request: &Request, reads: &Reads) -> Option<Vec<Written>> {
+    let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+    let parameter = |name: &str| {
+        request
+            .path
+            .query()?
+            .split('&')
+            .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+            .map(decode)
+    };
+    let of_items = |items: Vec<Item>| items.into_iter().filter_map(Item::written).collect();
+    let of_range = |table: Option<&str>| {
+        let (prefix, from, to) =
+            (parameter("prefix").unwrap_or_default(), parameter("from"), parameter("to"));
+        let names = RangeJson { table: None, prefix, from, to }.names()?;
+        let deleted = Span { table: table.map(str::to_owned), names };
+        Some(deleted.among(&reads.present).map(|(cell, _)| Written::Cell(cell.clone())).collect())
+    };
+    let segments = Vec::from_iter(request.path.path().split('/').skip(1).map(decode));
+    match Vec::from_iter(segments.iter().map(String::as_str))[..] {
+        ["txn"] => Some(of_items(serde_json::from_slice::<Operations>(&request.body).ok()?.then)),
+        ["batch"] => Some(of_items(serde_json::from_slice(&request.body).ok()?)),
+        ["message"] => Some(of_items(vec![serde_json::from_slice(&request.body).ok()?])),
+        ["kv"] => of_range(None),
+        ["data", table] => of_range(Some(table)),
+        ["data", table, row] if request.body.is_empty() => Some(vec![Written::Row(RowName::new(table, row))]),
+        ["data", table, row] => {
+            let columns: BTreeMap<String, IgnoredAny> = serde_json::from_slice(&request.body).ok()?;
+            Some(columns.keys().map(|column| cell(Key::cell(table, row, column))).collect())
+        }
+        _ if request.method == Method::PATCH && parameter("op").is_none() => None,
+        ["kv", ref parts @ ..] => Some(vec![cell(Key::Flat(&parts.join("/")))]),
+        ["data", table, row, column] => Some(vec![cell(Key::cell(table, row, column))]),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::BatchReply;
+
+    #[test]
+    fn every_kind_of_write_is_compared_with_the_reads() {
+        let mut reads = Reads::default();
+        for key in [Key::Flat("a/b"), Key::cell("t", "r", "c")] {
+            assert!(reads.note(CellName::of(key), Some(BatchReply::new(1, None, None, None))).is_ok());
+        }
+        for (method, path, body, spoils) in [
+            (Method::PUT, "/kv/a%2Fb", "", true),
+            (Method::PUT, "/kv/a", "", false),
+            (Method::PATCH, "/data/t/r/c?op=add", "1", true),
+            (Method::PATCH, "/data/t/r/c?ttl=1s", "", false),
+            (Method::PATCH, "/data/t/r", r#"{"b": null, "c": null}"#, true),
+            (Method::PATCH, "/data/t/r", r#"{"b": null}"#, false),
+            (Method::DELETE, "/data/t/r", "", true),
+            (Method::DELETE, "/kv?prefix=a%2F", "", true),
+            (Method::DELETE, "/data/t?from=s", "", false),
+            (Method::POST, "/batch", r#"[{"op": "delete", "table": "t", "row": "r"}]"#, true),
+            (
+                Method::POST,
+                "/txn",
+                r#"{"then": [{"op": "get", "key": "a/b"}, {"op": "put", "key": "x"}]}"#,
+                false,
+            ),
+            (Method::POST, "/message", r#"{"type": "SET", "key": "a/b"}"#, true),
+        ] {
+            let request = Request { body: body.into(), ..Request::new(method, path.parse().unwrap()) };
+            assert_eq!(
+                OutsideWrites::default().note(&request, &reads, false).is_some(),
+                spoils,
+                "{path} {body}"
+            );
+        }
+    }
+}
