@@ -94,6 +94,14 @@ test("a call that waits for one key holds no other, and the youngest follows one
   assert.equal(lines.byKey.size, 0);
 });
 
+test("a call that lets a younger rival end learns that the rival is overdue", (context) => {
+  const lines = new Lines();
+  const [old, young] = [turnIn(lines, context), turnIn(lines, context)];
+  assert.deepEqual([ask(young, "a"), ask(old, "a"), old.line], [true, false, null]);
+  young.call.overdueAt = now();
+  assert.equal(old.lastOverdueOfRivals(), young.call.overdueAt);
+});
+
 test("a slow run has a short backoff", async (context) => {
   const [pauses, call] = [[], new Call(Infinity, true)];
   context.after(() => call.end());

@@ -60,7 +60,7 @@ export class Rivalry {
 
   /** Returns whether the cluster has been late since the call's last lost run began. */
   hasMetOutage() {
-    return this.#call.overdueAt > this.#lostRunAt;
+    return Math.max(this.#call.overdueAt, this.turn.lastOverdueOfRivals()) > this.#lostRunAt;
   }
 
   /**
@@ -112,8 +112,11 @@ export class Rivalry {
     const read = new Set([...conditions.map(withoutBounds), ...conditions.map(subjectOf)]);
     const [ask, pauseMs] = [() => turn.ask(read, new Set([...this.#written, ...keys])), this.#backOff()];
     // At first the whole line backs off, because its calls would lose to the same outsider.
-    if (now() + pauseMs + call.runMs < this.#losingSince + TURN_MS) {
-      if (ask()) return this.#pause(pauseMs);
+    if (now() < this.#losingSince + MAX_BACKOFF_MS) {
+      if (ask()) {
+        turn.prolong(pauseMs);
+        return this.#pause(pauseMs);
+      }
     } else {
       turn.leave();
       if (!(await this.#pause(pauseMs))) return false;

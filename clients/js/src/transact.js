@@ -151,14 +151,14 @@ export async function transact(base, work, options, fenced) {
       [hadWrites, wroteOutside] = [run.written.length > 0, outside.hasAny];
       hasTime = await rivalry.afterConflict(run);
     }
+    connection.checkOpen(signal);
+    if (rivalry.hasMetOutage()) {
+      throw timedOut(call, ": the cluster was late in answering it, or the functions that it has waited for");
+    }
   } finally {
     rivalry.turn.end(isServed);
     call.end();
     connection.functions--;
-  }
-  connection.checkOpen(signal);
-  if (rivalry.hasMetOutage()) {
-    throw timedOut(call, ": the cluster was late in answering it, or the functions that it has waited for");
   }
   const text = `the transaction still had a conflict at its deadline, after ${rivalry.conflicts} runs in ${ms} ms`;
   throw Object.assign(new Conflict(`${text}: ${conflict?.message}`, { cause: conflict }), conflict);

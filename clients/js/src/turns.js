@@ -127,6 +127,24 @@ export class Turn {
     return this.#renew(true);
   }
 
+  /** @param {number} ms */
+  prolong(ms) {
+    this.#endsAt += ms;
+  }
+
+  /** A call may also wait for rivals outside any line: for younger ones, or for one whose turn has run out. */
+  lastOverdueOfRivals() {
+    const lines = this.#claims.flatMap(({ opposite }) => this.#lines.byKey.get(opposite) ?? []);
+    return lines.reduce((last, line) => Math.max(last, Turn.#lastOverdueIn(line)), -Infinity);
+  }
+
+  /** @type {(line: Line) => number} */
+  static #lastOverdueIn({ holders, overdueAt }) {
+    let last = overdueAt;
+    for (const holder of holders) last = Math.max(last, holder.#call.lastOverdue());
+    return last;
+  }
+
   leave() {
     this.ask([], []);
   }
@@ -197,8 +215,7 @@ export class Turn {
     const place = (within) => placeIn(within.waiting, (other) => other.#isOlderThan(this));
     if (last) {
       this.#servedAt = this.servedAt;
-      let { overdueAt } = last;
-      for (const holder of last.holders) overdueAt = Math.max(overdueAt, holder.#call.lastOverdue());
+      const overdueAt = Turn.#lastOverdueIn(last);
       if (overdueAt > this.#joinedAt) this.#call.overdueAt = Math.max(this.#call.overdueAt, overdueAt);
       const at = place(last);
       last.waiting.splice(at, 1);
