@@ -147,8 +147,9 @@ class AsyncClient(Lists):
         If what the function has read changes before the commit, it runs again, so it should have no other effects.
         An exception applies nothing. Like a result, it reaches the caller only if all reads were true at one instant.
 
-        Raises `Conflict` if no run succeeds within `timeout`. Without one, the client's timeout applies, and does
-        not count the wait behind other functions that get through.
+        Raises `Conflict` if no run succeeds within `timeout`. Without one, the client's timeout applies, which
+        does not run while the functions ahead succeed. It also raises `Conflict` once the function's own writes through
+        the client have spoiled three runs.
         """
         return await transact(self, function, timeout)
 

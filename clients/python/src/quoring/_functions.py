@@ -94,11 +94,11 @@ async def transact(data: Transactions, function: Function[T], timeout: Duration 
             source.end_run(bool(writes.by_cell), outside.has_any)
             if not await rivalry.after_conflict(reads, writes):
                 break
+        if rivalry.has_met_outage():
+            raise Unavailable(f"{late}: the cluster was late in answering it, or the functions that it has waited for")
     finally:
         call.has_ended = True
         rivalry.turn.end(is_served)
-    if rivalry.has_met_outage():
-        raise Unavailable(f"{late}: the cluster was late in answering it, or the functions that it has waited for")
     text = f"the transaction has met a conflict in {rivalry.conflicts} runs within {seconds:g} s; at last, {last}"
     raise _conflict(text, last.condition)
 

@@ -48,7 +48,7 @@ class Rivalry:
 
     def has_met_outage(self) -> bool:
         """Returns whether the cluster has been late since the call's last lost run began."""
-        return self._call.overdue_at > self._lost_run_at
+        return max(self._call.overdue_at, self.turn.last_overdue_of_rivals()) > self._lost_run_at
 
     async def read(self, name: Hashable, send: Callable[[], Awaitable[list[Members]]]) -> list[Members]:
         """Sends a read. The first read after a wait in a line may take the answer to an equal one instead."""

@@ -38,6 +38,9 @@ class _Line:
     served_at: float = -math.inf
     overdue_at: float = -math.inf
 
+    def last_overdue(self) -> float:
+        return max([self.overdue_at, *(holder.call.last_overdue() for holder in self.holders)])
+
     def advance(self) -> None:
         at = 0
         while at < len(self.waiting):
@@ -75,7 +78,7 @@ class Turn:
         self.has_lost = False
         """Whether the call has lost a run that began in its turn."""
         self._lines = lines
-        self._call = call
+        self.call = call
         self._claims: list[_Claim] = []
         self._held: dict[_Claim, _Line] = {}
         self._inner: set[Turn] = set()
@@ -98,13 +101,13 @@ class Turn:
         return max(self._served_at, line.served_at) if (line := self.line) else self._served_at
 
     def _length(self) -> float:
-        return TURN_SECONDS + TURN_RUNS * self._call.run
+        return TURN_SECONDS + TURN_RUNS * self.call.run
 
     def may_be_passed(self) -> bool:
-        return self.has_lost and self._call.run > TURN_SECONDS
+        return self.has_lost and self.call.run > TURN_SECONDS
 
     def _is_too_slow_for(self, other: Turn) -> bool:
-        return self._call.run > other._length()
+        return self.call.run > other._length()
 
     def ask(self, read: Iterable[Hashable], written: Iterable[Hashable]) -> bool:
         """Asks for a turn with these claims in place of any others. Returns whether the call may run now."""
@@ -115,6 +118,12 @@ class Turn:
     def prolong(self, seconds: float) -> None:
         self._ends_at += seconds
 
+    def last_overdue_of_rivals(self) -> float:
+        """A call may also wait for rivals outside any line: for younger ones, or for one whose turn has run out."""
+        with self._lines.guard:
+            lines = [self._lines.by_key.get((name, not is_write)) for name, is_write in self._claims]
+            return max((line.last_overdue() for line in lines if line), default=-math.inf)
+
     def leave(self) -> None:
         self.ask((), ())
 
@@ -123,7 +132,7 @@ class Turn:
         held, self._held, self._awaited = self._held, {}, set()
         for line in held.values():
             line.holders.remove(self)
-            line.overdue_at = max(line.overdue_at, self._call.overdue_at)
+            line.overdue_at = max(line.overdue_at, self.call.overdue_at)
         while self._awaiting:
             (older := self._awaiting.pop())._awaited.discard(self)
             older._wake()
@@ -166,9 +175,8 @@ class Turn:
             return
         if last:
             self._served_at = self.served_at
-            overdue_at = max([last.overdue_at, *(holder._call.last_overdue() for holder in last.holders)])
-            if overdue_at > self._joined_at:
-                self._call.overdue_at = max(self._call.overdue_at, overdue_at)
+            if (overdue_at := last.last_overdue()) > self._joined_at:
+                self.call.overdue_at = max(self.call.overdue_at, overdue_at)
             del last.waiting[at := bisect.bisect_left(last.waiting, self.rank, key=_RANK)]
             if 0 < at == len(last.waiting):
                 last.waiting[-1]._wake()
@@ -186,8 +194,8 @@ class Turn:
     async def wait(self) -> bool:
         """Waits for the turn, and returns whether it has come in time."""
         signal = self._signal = self._signal or self._lines.runtime.signal()
-        with self._call.waiting(self, is_line=True):
-            while (left := self._call.left()) > 0:
+        with self.call.waiting(self, is_line=True):
+            while (left := self.call.left()) > 0:
                 with self._lines.guard:
                     self._is_woken = False
                     if (seconds := self._patience(left)) is None:
@@ -210,7 +218,7 @@ class Turn:
         with self._lines.guard:
             if not (line := self.line):
                 return
-            if self._call.left() <= self._call.seconds / 2:
+            if self.call.left() <= self.call.seconds / 2:
                 for holder in line.holders:
                     holder.has_lost |= holder._is_too_slow_for(self)
             self.admit()
@@ -219,7 +227,7 @@ class Turn:
         with self._lines.guard:
             if self._outer:
                 self._outer._inner.discard(self)
-            self._outer, self._claims, self._ends_at, self._call.turn = None, [], -math.inf, None
+            self._outer, self._claims, self._ends_at, self.call.turn = None, [], -math.inf, None
             for line in self._held.values():
                 # Younger calls that pass a loser do not stop its clock, or it would never end.
                 if is_served and line.waiting and self.rank < line.waiting[0].rank:
