@@ -1,4 +1,4 @@
-"""Measures functions that compete for a key, the manual's job queue, and puts beside a reader."""
+"""Measures functions that compete for a key or for connections, the manual's job queue, and puts beside a reader."""
 
 import contextlib
 import re
@@ -12,6 +12,7 @@ from nodes import Cluster
 from quoring import Client, ops
 
 CALLERS = 400
+BURST = 5000
 PROCESSES = 16
 WORKERS = 16
 JOB_SECONDS = 0.01
@@ -50,6 +51,17 @@ def hot_key(cluster: Cluster) -> None:
         one, loads = statistics.mean(rate for rate, _ in (before, between, after)), (crowd, burst, apart)
         ratios = " | ".join(f"{rate / one:.2f}" for rate, _ in loads)
         print(f"| {name} | {one:.0f} | {ratios} | {sum(failures for _, failures in loads)} |")
+
+
+def burst(cluster: Cluster) -> None:
+    """Starts functions that share no key, all at once."""
+    for name in drivers.commands():
+        with contextlib.ExitStack() as stack:
+            client, began = start(stack, cluster, name), time.monotonic()
+            gets = [[{"do": "get", "key": f"burst/{user}/{part}"} for part in "abc"] for user in range(BURST)]
+            calls = [{"steps": [*steps, {"do": "put", "key": steps[0]["key"], "value": ""}]} for steps in gets]
+            failures = sum("error" in result for result in client("mix", calls=calls))
+        print(f"{name}: {failures} of {BURST} functions fail, in {time.monotonic() - began:.1f} s")
 
 
 def queue(cluster: Cluster, jobs: int) -> None:

@@ -19,6 +19,7 @@ from pathlib import Path
 
 import contention
 import drivers
+import rows
 from nodes import Cluster, dying_with_caller, eventually, free_port
 
 KEYS = 1000
@@ -81,6 +82,13 @@ def rates(cluster: Cluster, turns: int, seconds: float) -> None:
                 print(f"| {client.name} | {callers} | {op} | {statistics.median(own):,.0f} | {' | '.join(ratios)} |")
 
 
+def function_rate(client: drivers.Driver, callers: int, seconds: float) -> float:
+    """Each caller increments a key of its own."""
+    functions = [[{"do": "increment", "key": f"own/{number}"}] for number in range(callers)]
+    began = time.monotonic()
+    return sum(map(len, client("crowd", functions=functions, seconds=seconds))) / (time.monotonic() - began)
+
+
 def against(cluster: Cluster, earlier: Path, turns: int, seconds: float) -> None:
     """Compares each client with that of another checkout, whose compiled Rust driver is its file `driver`."""
     cluster.nodes[0].must("POST", "/batch", [{"op": "put", "key": f"bench/{n}", "value": VALUE} for n in range(KEYS)])
@@ -92,11 +100,14 @@ def against(cluster: Cluster, earlier: Path, turns: int, seconds: float) -> None
             words = [str(earlier / "driver")] if name == "rust" else moved
             with contextlib.closing(drivers.Driver(name, words, variables)) as old:
                 old("connect", servers=cluster.urls, timeout=15)
-                for op, callers in itertools.product(["put", "get"], [1] if name == "python" else [1, 16]):
+                for op, callers in itertools.product(["put", "get", "function"], [1] if name == "python" else [1, 16]):
                     load, ratios = {"op": op, "by": "client", "callers": callers, "seconds": seconds, "etcd": 0}, []
                     for turn in range(turns + 1):
                         both = [old, new] if turn % 2 else [new, old]
-                        rate = {client: client("rate", **load) for client in both}
+                        rate = {
+                            it: function_rate(it, callers, seconds) if op == "function" else it("rate", **load)
+                            for it in both
+                        }
                         ratios.append(rate[new] / rate[old])
                     print(f"| {name} | {callers} | {op} | {spread(ratios[1:])} |")
 
@@ -165,7 +176,7 @@ def memory(cluster: Cluster, keys: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parts = ["rates", "pauses", "hot-key", "queue", "reader", "memory"]
+    parts = ["rates", "pauses", "hot-key", "burst", "row", "queue", "reader", "memory"]
     parser.add_argument("--jobs", type=int, default=20_000, help="the length of the queue")
     parser.add_argument("--only", choices=parts, help="measure only this")
     parser.add_argument("--turns", type=int, default=6, help="how often each rate and each pause is measured")
@@ -183,6 +194,10 @@ def main() -> None:
             rates(cluster, options.turns, options.seconds)
         if options.only in (None, "hot-key"):
             contention.hot_key(cluster)
+        if options.only in (None, "burst"):
+            contention.burst(cluster)
+        if options.only in (None, "row"):
+            rows.cost(options.turns)
         if options.only in (None, "reader"):
             contention.beside_a_reader(cluster, options.turns)
         if options.only in (None, "queue"):

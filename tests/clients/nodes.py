@@ -107,7 +107,9 @@ class Node:
 
 
 class Cluster:
-    def __init__(self, *, has_tls: bool = False, partitioner: str = "xxh3", flags: Sequence[str] = ()) -> None:
+    def __init__(
+        self, *, has_tls: bool = False, partitioner: str = "xxh3", shards: int = 3, flags: Sequence[str] = ()
+    ) -> None:
         self.binary = os.environ["CLIENTS_QUORING"]
         self.dir = Path(tempfile.mkdtemp(prefix="quoring-clients-"))
         self.root: str | None = None
@@ -120,7 +122,7 @@ class Cluster:
             ports.add(free_port())
         self.nodes = [Node(self, port) for port in ports]
         self.urls = [node.url for node in self.nodes]
-        settings = '[cluster]\nshards = 3\nauto_shards = false\nping_interval = "500ms"\ndisk_reserve = "64MiB"\n'
+        settings = f'[cluster]\nshards = {shards}\nauto_shards = false\nping_interval = "500ms"\ndisk_reserve = "64MiB"\n'
         settings += f'partitioner = "{partitioner}"\n'
         (self.dir / "cluster.toml").write_text(settings + "".join(f"[[node]]\nport = {port}\n" for port in ports))
         for words in (["ca"], ["node", "127.0.0.1", "--name", "node"]) if has_tls else ():
