@@ -85,13 +85,13 @@ class Turns(ClientsTest):
 
         self.each(play)
 
-    def test_a_quick_loser_lets_others_through_and_ends(self):
+    def test_several_losers_let_others_through_and_end(self):
         def play(client):
             n, price, doomed = keys(client, ["n", "price", "doomed"])
             self.beside_an_outsider(client, price)
-            loser = call(increment(n), get(price), put(doomed, ""), timeout=5)
+            losers = [call(increment(n), get(price), sleep(0.05), put(doomed, ""), timeout=5)] * 3
             others = [call(increment(n), after=0.5 + number / 20, timeout=3) for number in range(20)]
-            self.assertEqual(errors(client("mix", calls=[loser, *others])), ["Conflict"] + [None] * 20)
+            self.assertEqual(errors(client("mix", calls=[*losers, *others])), ["Conflict"] * 3 + [None] * 20)
 
         self.each(play)
 
@@ -128,6 +128,25 @@ class Turns(ClientsTest):
 
         self.each(play)
 
+    def test_an_outage_is_no_conflict_behind_a_slow_function(self):
+        def play(client):
+            (n,), proxy = keys(client, "n"), self.proxy(Freezing)
+            self.addCleanup(proxy.thaw.set)
+            client("connect", servers=[proxy.url], timeout=5)
+            results = client("mix", calls=[call(increment(n), sleep(2))] * 3)
+            self.assertEqual(set(errors(results)) - {"OutcomeUnknown"}, {"Unavailable"})
+
+        self.each(play)
+
+    def test_a_line_of_further_functions_stops_the_clocks_around_them(self):
+        def play(client):
+            n, *own = keys(client, map(str, range(21)))
+            client("connect", servers=self.cluster.urls, timeout=3)
+            calls = [call(get(key), nested(increment(n), sleep(0.2)), put(key, "")) for key in own]
+            self.assertEqual(client("mix", calls=calls), [{"runs": 1}] * 20)
+
+        self.each(play)
+
     def test_own_outside_writes_end_a_function_by_its_third_run(self):
         def play(client):
             a, b, room, c = keys(client, ["a", "b", "room/", "c"])
@@ -145,9 +164,10 @@ class Turns(ClientsTest):
 
     def test_writes_that_spoil_no_run_end_nothing(self):
         def play(client):
-            n, early, other, doomed = keys(client, ["n", "early", "other", "doomed"])
+            n, early, other, absent, doomed = keys(client, ["n", "early", "other", "absent", "doomed"])
             self.beside_an_outsider(client, n)
-            steps = charge(early), get(early), increment(n), charge(other), put(doomed, "")
+            idle = get(absent), nested({"do": "delete", "key": absent})
+            steps = charge(early), get(early), increment(n), charge(other), *idle, put(doomed, "")
             (result,) = client("mix", calls=[call(*steps, timeout=4)])
             self.assertEqual(result["error"], "Conflict")
             self.assertNotIn("outside", result["text"])

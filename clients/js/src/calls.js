@@ -13,6 +13,9 @@ import { now } from "./time.js";
  */
 /** @typedef {{ getStore(): Scope | undefined, run<T>(scope: Scope, work: () => T): T, disable(): void }} Context */
 
+/** A commit across shards takes about as long as this many reads. */
+const COMMIT_READS = 3;
+
 /** @type {Context | undefined} Tells which function is running. Browsers have no such thing. */
 let context;
 let callsWithContext = 0;
@@ -40,6 +43,10 @@ export class Call {
   turn = null;
   /** When a request of this call, or of one that it has waited for, was last overdue. */
   overdueAt = -Infinity;
+  /** How long its last run has taken. */
+  runMs = 0;
+  /** How long a request may take beyond the delay of a probe. The first has as long as an attempt. */
+  #allowanceMs;
   #began = now();
   #stoppedUntil = this.#began;
   #stoppedMs = 0;
@@ -61,8 +68,7 @@ export class Call {
     this.outer = outer;
     /** @type {number} */
     this.age = outer?.age ?? this.#began;
-    /** How long its last run has taken. Until then, a request has as long as an attempt. */
-    this.runMs = ms / 2;
+    this.#allowanceMs = ms / 2;
     this.#isPatient = isPatient;
   }
 
@@ -120,12 +126,14 @@ export class Call {
     return () => {
       this.lastOverdue();
       this.#requests.splice(this.#requests.indexOf(sent), 1);
+      this.#allowanceMs = Math.min(this.#allowanceMs, COMMIT_READS * (this.spent() - sent));
     };
   }
 
   /** Returns `overdueAt`, with the requests that are still under way. */
   lastOverdue() {
-    if (this.#requests.length && this.spent() - this.#requests[0] > PROBE_DELAY_MS + this.runMs) this.overdueAt = now();
+    const oldestMs = this.#requests.length ? this.spent() - this.#requests[0] : 0;
+    if (oldestMs > PROBE_DELAY_MS + this.#allowanceMs) this.overdueAt = now();
     return this.overdueAt;
   }
 }

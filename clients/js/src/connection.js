@@ -200,6 +200,11 @@ export class Connection {
     return failures.unknown(cause, key);
   }
 
+  /** When the queue of calls, or any line, has last moved on. */
+  get servedAt() {
+    return Math.max(this.#lanes.call.movedAt, this.lines.servedAt);
+  }
+
   /** Whether the request of a function may have to wait for a connection. */
   get isCrowded() {
     return this.#lanes.call.isCrowded(this.functions);

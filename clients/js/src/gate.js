@@ -27,6 +27,8 @@ const ageOf = ({ since, call }) => call?.age ?? since;
 export class Gate {
   /** When the cluster has last served a caller inside. */
   servedAt = -Infinity;
+  /** When it has last done so while others were waiting. */
+  movedAt = -Infinity;
   /** @type {Set<Ticket>} */
   #inside = new Set();
   /** @type {Ticket[]} */
@@ -90,7 +92,9 @@ export class Gate {
       return;
     }
     const following = this.#queue.shift();
-    if (following) this.#inside.add(following);
-    following?.admitted?.notify();
+    if (!following) return;
+    this.movedAt = this.servedAt;
+    this.#inside.add(following);
+    following.admitted?.notify();
   }
 }

@@ -8,21 +8,22 @@ import { cellOf, keyOf, Range } from "./ranges.js";
 import { decode } from "./values.js";
 
 /** @typedef {import("./connection.js").Request} Request */
-/** @typedef {import("./ranges.js").Target} Target */
+/** @typedef {import("./ranges.js").Cell} Cell */
 /** @typedef {import("./reads.js").Reads} Reads */
 /**
  * @typedef {object} Spoiler
- * @property {Target} written
+ * @property {Cell} written
  * @property {import("./ops.js").Condition} failed
  * @property {boolean} isTransaction Whether a further function has committed the write.
  */
 
 export const MAX_SPOILED_RUNS = 3;
+/** A new TTL changes no version. */
 const UNCHANGING = ["get", "list", "touch"];
 
 /** @param {Spoiler} spoiler */
-export function explain({ written: [table, row, column], isTransaction }) {
-  const name = JSON.stringify(column === undefined ? [table, row] : keyOf([table, row, column]));
+export function explain({ written, isTransaction }) {
+  const name = JSON.stringify(keyOf(written));
   return (
     `the function reads ${name} and then changes it through ${isTransaction ? "a further function" : "the client"}, ` +
     "which keeps spoiling its runs; those outside writes were applied, and the function's transaction was not; " +
@@ -30,18 +31,26 @@ export function explain({ written: [table, row, column], isTransaction }) {
   );
 }
 
-/** @type {(item: import("./values.js").Members) => Target} */
-const targetOf = ({ key, table, row, column }) =>
-  key !== undefined ? cellOf(key) : column !== undefined ? [table, row, column] : [table, row];
+/** @type {(item: import("./values.js").Members, reads: Reads) => Cell[]} */
+function writtenByItem({ type, op = type.toLowerCase(), key, table, row, column, if_version: version }, reads) {
+  if (UNCHANGING.includes(op)) return [];
+  // A delete changes nothing that the run has read as absent.
+  if (key === undefined && column === undefined) return reads.presentIn(Range.ofRow(table, row));
+  /** @type {Cell} */
+  const cell = key === undefined ? [table, row, column] : cellOf(key);
+  if (op === "delete") return reads.versionOf(cell) ? [cell] : [];
+  // A batch succeeds as a whole even if such a condition fails.
+  return version === 0 && reads.versionOf(cell) ? [] : [cell];
+}
 
-/** @type {(request: Request, reads: Reads) => Target[]} Reads the request itself, so that no call is forgotten. */
+/** @type {(request: Request, reads: Reads) => Cell[]} Reads the request itself, so that no call is forgotten. */
 function writtenBy({ method, path, query = {}, body }, reads) {
   const [route, ...names] = path.slice(1).split("/").map(decodeURIComponent);
+  /** @type {(items: import("./values.js").Members[]) => Cell[]} */
+  const ofItems = (items) => items.flatMap((item) => writtenByItem(item, reads));
   if (route === "txn" || route === "batch" || route === "message") {
     const json = JSON.parse(decode(body ?? new Uint8Array()));
-    /** @type {import("./values.js").Members[]} */
-    const items = route === "message" ? [json] : route === "txn" ? json.then : json;
-    return items.filter(({ op }) => !UNCHANGING.includes(op)).map(targetOf);
+    return ofItems(route === "message" ? [json] : route === "txn" ? json.then : json);
   }
   if (route !== "kv" && route !== "data") return [];
   const [table, row, column] = names;
@@ -49,12 +58,12 @@ function writtenBy({ method, path, query = {}, body }, reads) {
     const [prefix, from, to] = [query.prefix, query.from, query.to].map((bound) => bound?.toString());
     return reads.presentIn(new Range({ table, prefix, from, to }));
   }
-  if (route === "data" && names.length === 2) {
-    return body ? Object.keys(JSON.parse(decode(body))).map((name) => [table, row, name]) : [[table, row]];
+  if (route === "data" && names.length === 2 && body) {
+    const columns = Object.entries(JSON.parse(decode(body)));
+    return ofItems(columns.map(([column, value]) => ({ table, row, column, op: value === null ? "delete" : "put" })));
   }
-  // A new TTL changes no version.
-  if (method === "PATCH" && !query.op) return [];
-  return [route === "kv" ? cellOf(names.join("/")) : [table, row, column]];
+  const op = method === "PATCH" ? (query.op ?? "touch") : method.toLowerCase();
+  return ofItems([route === "kv" ? { op, key: names.join("/") } : { op, table, row, column }]);
 }
 
 /** The writes with which one run has changed its own reads. */

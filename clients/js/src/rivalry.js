@@ -105,7 +105,6 @@ export class Rivalry {
     const [contested, conditions] = [reads.changedBy(written), reads.conditions()];
     const keys = contested.map(subjectOf);
     this.#lines.lastLoss = { at: now(), keys };
-    turn.hasLost ||= this.#hasTurn;
     // A run that has met a contradiction may have ended before its writes.
     if (written.length) this.#written = [...written.flatMap(namesWritten), ...contested.map(withoutBounds)];
     // First runs claim their ranges with the bounds.
@@ -118,6 +117,7 @@ export class Rivalry {
         return this.#pause(pauseMs);
       }
     } else {
+      turn.hasLost ||= this.#hasTurn;
       turn.leave();
       if (!(await this.#pause(pauseMs))) return false;
       ask();

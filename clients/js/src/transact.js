@@ -125,6 +125,8 @@ export async function transact(base, work, options, fenced) {
       const isSeen = conflict || around || connection.isCrowded || base.session?.turn.isCrowded(connection.functions);
       let outcome;
       rivalry.beginRun();
+      // Without a context, any call that waits may be one that this run has made.
+      const endWait = isSeen ? undefined : call.waiting(connection, true);
       try {
         if (conflict) await source.beginAgain(hadWrites, wroteOutside);
         outcome = await attempt(view, run, rivalry, isSeen ? (tx) => call.enter(scope, () => work(tx)) : work, fenced);
@@ -133,6 +135,7 @@ export async function transact(base, work, options, fenced) {
         else outcome = { error };
       }
       outside.end();
+      endWait?.();
       if (outcome) {
         // A function that refuses a sold-out order moves its line on, too.
         isServed = "result" in outcome || !(signal?.aborted || isPassing(outcome.error));

@@ -23,6 +23,8 @@ class Line {
   /** @type {Turn[]} */
   waiting = [];
   servedAt = -Infinity;
+  /** When a call was last served that was older than all waiting ones. */
+  servedInOrderAt = -Infinity;
   overdueAt = -Infinity;
 
   advance() {
@@ -30,7 +32,7 @@ class Line {
       const turn = this.waiting[at];
       if (turn.admit() || turn.line !== this) continue;
       // The holder that keeps this call waiting keeps all younger ones waiting too.
-      if (![...this.holders].some((holder) => holder.mayBePassed())) return;
+      if (![...this.holders].some((holder) => holder.hasLost)) return;
       at++;
     }
   }
@@ -42,6 +44,8 @@ export class Lines {
   /** When a commit has last failed, and its keys. */
   lastLoss = { at: -Infinity, keys: /** @type {string[]} */ ([]) };
   numbers = 0;
+  /** When any line has last moved on. */
+  servedAt = -Infinity;
 }
 
 /** One call's place in the lines. The call must `end` it in any case. */
@@ -50,7 +54,7 @@ export class Turn {
   line = null;
   /** The moment at which it has got its turn, if it has waited for that in a line. */
   leftLine = Infinity;
-  /** Whether the call has lost a run that began in its turn. */
+  /** Whether the call keeps losing, even in its turn. */
   hasLost = false;
   /** @type {Turn | null} The call whose function has made this one, if a turn is held meanwhile. */
   #outer;
@@ -95,20 +99,12 @@ export class Turn {
   }
 
   get servedAt() {
-    return Math.max(this.#servedAt, this.line?.servedAt ?? -Infinity);
+    // Younger calls that pass a loser do not stop its clock, or it would never end.
+    return Math.max(this.#servedAt, (this.hasLost ? this.line?.servedInOrderAt : this.line?.servedAt) ?? -Infinity);
   }
 
   get #lengthMs() {
     return TURN_MS + TURN_RUNS * this.#call.runMs;
-  }
-
-  mayBePassed() {
-    return this.hasLost && this.#call.runMs > TURN_MS;
-  }
-
-  /** @type {(other: Turn) => boolean} */
-  #isTooSlowFor(other) {
-    return this.#call.runMs > other.#lengthMs;
   }
 
   /** @type {(other: Turn) => boolean} */
@@ -145,7 +141,10 @@ export class Turn {
     return last;
   }
 
+  /** Gives the turn to a call that has not lost, or else several losers would keep it among themselves. */
   leave() {
+    this.#endsAt = -Infinity;
+    for (const [, line] of this.#held) line.waiting.find((turn) => !turn.hasLost)?.admit();
     this.ask([], []);
   }
 
@@ -183,7 +182,7 @@ export class Turn {
       const line = index < 0 ? this.line : byKey.get(this.#claims[index].opposite);
       if (!line) continue;
       for (const holder of line.holders) {
-        if (holder.#endsAt <= at || (holder.hasLost && holder.#isTooSlowFor(this))) continue;
+        if (holder.#endsAt <= at || (holder.hasLost && holder.#call.runMs > TURN_RUNS * this.#call.runMs)) continue;
         if (holder.#isOlderThan(this)) {
           this.#moveTo(line);
           return false;
@@ -263,7 +262,7 @@ export class Turn {
   #look() {
     if (!this.line) return;
     if (this.#call.left() <= this.#call.ms / 2) {
-      for (const holder of this.line.holders) holder.hasLost ||= holder.#isTooSlowFor(this);
+      for (const holder of this.line.holders) holder.hasLost ||= holder.#call.runMs > this.#lengthMs;
     }
     this.admit();
   }
@@ -274,8 +273,8 @@ export class Turn {
     [this.#outer, this.#claims, this.#endsAt, this.#call.turn] = [null, [], -Infinity, null];
     for (const [, line] of this.#held) {
       if (!line.waiting.length) continue;
-      // Younger calls that pass a loser do not stop its clock, or it would never end.
-      if (isServed && this.#isOlderThan(line.waiting[0])) line.servedAt = now();
+      if (isServed) line.servedAt = this.#lines.servedAt = now();
+      if (isServed && this.#isOlderThan(line.waiting[0])) line.servedInOrderAt = now();
       // Under overload the oldest calls are aborted in their turns, and only young ones have time to finish.
       if (!isServed) line.waiting.at(-1)?.admit();
     }

@@ -12,6 +12,9 @@ use tokio::time::{Instant, timeout};
 
 use super::{Error, Request, Server, liveness::FIRST_PROBE_DELAY};
 
+/// A commit across shards takes about as long as this many reads.
+const COMMIT_READS: u32 = 3;
+
 tokio::task_local! {
     /// The scope of the function that is being polled.
     pub(super) static SCOPE: Scope;
@@ -83,8 +86,10 @@ pub(super) struct Call {
 
 #[derive(Debug)]
 pub(super) struct State {
-    /// How long its last run has taken. Until then, a request has as long as an attempt.
+    /// How long its last run has taken.
     pub(super) run: Duration,
+    /// How long a request may take beyond the delay of a probe. The first has as long as an attempt.
+    allowance: Duration,
     /// When a request of this call, or of one that it has waited for, was last overdue.
     pub(super) overdue_at: Option<Instant>,
     pub(super) has_turn: bool,
@@ -107,7 +112,8 @@ impl Call {
             }
         }
         let state = Mutex::new(State {
-            run: timeout / 2,
+            run: Duration::ZERO,
+            allowance: timeout / 2,
             overdue_at: None,
             has_turn: false,
             inner_calls: 0,
@@ -190,7 +196,7 @@ impl Call {
         if state
             .requests
             .first()
-            .is_some_and(|sent| spent.saturating_sub(*sent) > FIRST_PROBE_DELAY + state.run)
+            .is_some_and(|sent| spent.saturating_sub(*sent) > FIRST_PROBE_DELAY + state.allowance)
         {
             state.overdue_at = Some(Instant::now());
         }
@@ -228,7 +234,9 @@ pub(super) struct Requesting<'a> {
 impl Drop for Requesting<'_> {
     fn drop(&mut self) {
         self.call.last_overdue();
-        let requests = &mut self.call.state().requests;
+        let took = self.call.spent().saturating_sub(self.sent);
+        let State { requests, allowance, .. } = &mut *self.call.state();
+        *allowance = Ord::min(*allowance, COMMIT_READS * took);
         if let Some(index) = requests.iter().position(|sent| *sent == self.sent) {
             requests.remove(index);
         }

@@ -88,6 +88,8 @@ struct Line {
     holders: BTreeSet<Rank>,
     waiting: BTreeSet<Rank>,
     served: Arc<Served>,
+    /// Counts only the calls that were older than all waiting ones.
+    served_in_order: Arc<Served>,
     overdue_at: Option<Instant>,
 }
 
@@ -106,7 +108,7 @@ struct Place {
     claims: Vec<Claim>,
     /// The line in which it waits, and since when.
     line: Option<(Claim, Instant)>,
-    /// Whether the call has lost a run that began in its turn.
+    /// Whether the call keeps losing, even in its turn.
     has_lost: bool,
     /// The younger rivals whose runs were under way when this call got its turn.
     awaited: BTreeSet<Rank>,
@@ -120,14 +122,6 @@ struct Place {
 impl Place {
     fn length(&self) -> Duration {
         TURN_SECONDS + TURN_RUNS * self.call.run()
-    }
-
-    fn may_be_passed(&self) -> bool {
-        self.has_lost && self.call.run() > TURN_SECONDS
-    }
-
-    fn is_too_slow_for(&self, other: &Self) -> bool {
-        self.call.run() > other.length()
     }
 
     /// Returns the claims of its rivals.
@@ -192,7 +186,7 @@ impl State {
             passed = Excluded(rank);
             let stays = !self.admit(rank, true) && self.places[&rank].waits_in() == Some(claim);
             // The holder that keeps this call waiting keeps all younger ones waiting too.
-            if stays && !self.lines[claim].holders.iter().any(|holder| self.places[holder].may_be_passed()) {
+            if stays && !self.lines[claim].holders.iter().any(|holder| self.places[holder].has_lost) {
                 return;
             }
         }
@@ -204,7 +198,9 @@ impl State {
         for claim in own.waits_in().cloned().into_iter().chain(own.opposites()) {
             for other in self.lines.get(&claim).into_iter().flat_map(|line| &line.holders) {
                 let holder = &self.places[other];
-                if holder.ends_at <= now || (holder.has_lost && holder.is_too_slow_for(own)) {
+                if holder.ends_at <= now
+                    || (holder.has_lost && holder.call.run() > TURN_RUNS * own.call.run())
+                {
                     continue;
                 }
                 if *other < rank {
@@ -255,7 +251,10 @@ impl State {
             }
         }
         let line = claim.and_then(|claim| self.lines.get_mut(claim));
-        own.served.follow(line.as_ref().map(|line| Arc::clone(&line.served)));
+        // Younger calls that pass a loser do not stop its clock, or it would never end.
+        let served =
+            line.as_ref().map(|line| if own.has_lost { &line.served_in_order } else { &line.served });
+        own.served.follow(served.cloned());
         if let Some(line) = line {
             line.waiting.insert(rank);
             if line.waiting.last() == Some(&rank) {
@@ -285,7 +284,7 @@ impl State {
         let own = &self.places[&rank];
         let Some(line) = own.waits_in().and_then(|claim| self.lines.get(claim)) else { return };
         if own.call.left() <= own.call.timeout / 2 {
-            let slow = line.holders.iter().filter(|holder| self.places[*holder].is_too_slow_for(own));
+            let slow = line.holders.iter().filter(|holder| self.places[*holder].call.run() > own.length());
             for holder in Vec::from_iter(slow.copied()) {
                 self.place(holder).has_lost = true;
             }
@@ -293,17 +292,36 @@ impl State {
         self.admit(rank, true);
     }
 
-    fn end(&mut self, rank: Rank, is_served: bool) {
+    /// Lets a call's turn run out, and returns the claims that it holds.
+    fn expire(&mut self, rank: Rank) -> Vec<Claim> {
         let own = self.place(rank);
         own.ends_at = None;
-        let held = if own.line.is_none() { own.claims.clone() } else { Vec::new() };
-        for claim in &held {
+        if own.line.is_none() { own.claims.clone() } else { Vec::new() }
+    }
+
+    /// Gives the turn to a call that has not lost, or else several losers would keep it among themselves.
+    fn leave(&mut self, rank: Rank) {
+        for claim in &self.expire(rank) {
+            let mut waiting = self.lines.get(claim).into_iter().flat_map(|line| &line.waiting);
+            if let Some(&following) = waiting.find(|other| !self.places[*other].has_lost) {
+                self.admit(following, true);
+            }
+        }
+        self.renew(rank, Vec::new(), false);
+    }
+
+    fn end(&mut self, rank: Rank, is_served: bool) {
+        for claim in &self.expire(rank) {
             let Some(line) = self.lines.get(claim) else { continue };
             match (line.waiting.first(), line.waiting.last()) {
-                // Younger calls that pass a loser do not stop its clock, or it would never end.
-                (Some(oldest), _) if is_served && rank < *oldest => line.served.note(),
+                (Some(oldest), _) if is_served => {
+                    line.served.note();
+                    if rank < *oldest {
+                        line.served_in_order.note();
+                    }
+                }
                 // Under overload the oldest calls are dropped in their turns, and only young ones can finish.
-                (_, Some(&youngest)) if !is_served => {
+                (_, Some(&youngest)) => {
                     self.admit(youngest, true);
                 }
                 _ => {}
@@ -360,10 +378,12 @@ impl<'a> Turn<'a> {
     }
 
     pub(super) fn leave(&mut self) {
-        self.ask(&Subjects::new(), &Subjects::new());
+        if let Some(state) = &self.state {
+            lock(state).leave(self.rank);
+        }
     }
 
-    /// Notes that the call has lost a run that began in its turn.
+    /// Notes that the call keeps losing, even in its turn.
     pub(super) fn note_loss(&self) {
         if let Some(state) = &self.state {
             lock(state).place(self.rank).has_lost = true;
@@ -487,6 +507,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn losers_do_not_keep_a_line_among_themselves() {
+        let lines = Lines::default();
+        let [mut first, second, fresh] = [(); 3].map(|()| asking(&lines, "a"));
+        first.note_loss();
+        second.note_loss();
+        first.leave();
+        assert_eq!([&second, &fresh].map(may_run), [false, true]);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn crossed_inner_calls_do_not_wait_for_their_callers() {
         let lines = Lines::default();
         let [on_a, on_b] = ["a", "b"].map(|key| asking(&lines, key));
@@ -501,6 +531,7 @@ mod tests {
     async fn a_call_outside_the_line_learns_that_a_younger_rival_hangs() {
         let lines = Lines::default();
         let [mut old, young] = ["", "a"].map(|keys| asking(&lines, keys));
+        drop(young.call.requesting());
         let _commit = young.call.requesting();
         assert!(!old.ask(&subjects("a"), &subjects("a")) && old.last_overdue_of_rivals().is_none());
         advance(SECOND).await;

@@ -15,6 +15,9 @@ if TYPE_CHECKING:
     from ._outside import OutsideWrites
     from ._turns import Turn
 
+COMMIT_READS = 3
+"""A commit across shards takes about as long as this many reads."""
+
 
 class Queue(Protocol):
     @property
@@ -66,8 +69,8 @@ class Call:
         self.seconds = seconds
         self.has_ended = False
         self.turn: Turn | None = None
-        self.run = seconds / 2
-        """How long its last run has taken. Until then, a request has as long as an attempt."""
+        self.run = 0.0
+        """How long its last run has taken."""
         self.overdue_at = -math.inf
         """When a request of this call, or of one that it has waited for, was last overdue."""
         self._is_patient = is_patient
@@ -76,6 +79,8 @@ class Call:
         self._stopped = 0.0
         self._waits: list[tuple[Queue, float]] = []
         self._requests: list[float] = []
+        self._allowance = seconds / 2
+        """How long a request may take beyond the delay of a probe. The first has as long as an attempt."""
 
     def spent(self) -> float:
         for queue, since in self._waits.copy():
@@ -112,9 +117,10 @@ class Call:
         finally:
             self.last_overdue()
             self._requests.remove(sent)
+            self._allowance = min(self._allowance, COMMIT_READS * (self.spent() - sent))
 
     def last_overdue(self) -> float:
         """Returns `overdue_at`, with the requests that are still under way."""
-        if (oldest := self._requests[:1]) and self.spent() - oldest[0] > PROBE_DELAY_SECONDS + self.run:
+        if (oldest := self._requests[:1]) and self.spent() - oldest[0] > PROBE_DELAY_SECONDS + self._allowance:
             self.overdue_at = clock()
         return self.overdue_at

@@ -7,7 +7,7 @@ charges the account and then fails to commit, so running it until the timeout wo
 from __future__ import annotations
 
 import json
-from collections.abc import Collection
+from collections.abc import Collection, Container
 from typing import NamedTuple
 from urllib.parse import unquote
 
@@ -20,16 +20,17 @@ from .ops import Condition
 MAX_SPOILED_RUNS = 3
 
 _UNCHANGING = ("get", "list", "touch")
+"""A new TTL changes no version."""
 
 
 class Spoiler(NamedTuple):
-    written: Cell | RowName
+    written: Cell
     failed: Condition
     is_transaction: bool
     """Whether a further function has committed the write."""
 
     def explain(self) -> str:
-        name = key_of(self.written) if isinstance(self.written, Cell) else self.written
+        name = key_of(self.written)
         by = "a further function" if self.is_transaction else "the client"
         return (
             f"the function reads {name if isinstance(name, str) else tuple(name)!r} and then changes it through {by}, "
@@ -64,30 +65,42 @@ class OutsideWrites:
                 return
 
 
-def _name_in(item: Members) -> Cell | RowName:
-    if "key" in item:
-        return cell_of(item["key"])
-    return Cell(item["table"], item["row"], item["column"]) if "column" in item else RowName(item["table"], item["row"])
+def _present(reads: Reads, deleted: Container[Cell]) -> list[Cell]:
+    """A delete changes nothing that the run has read as absent."""
+    return [cell for cell, entry in reads.cells.copy().items() if entry and cell in deleted]
 
 
-def _written_by(request: Request, reads: Reads) -> list[Cell | RowName]:
+def _written_by_item(item: Members, reads: Reads) -> list[Cell]:
+    kind = item.get("op") or item["type"].lower()
+    if kind in _UNCHANGING:
+        return []
+    if "key" not in item and "column" not in item:
+        return _present(reads, Span.of_row(RowName(item["table"], item["row"])))
+    cell = cell_of(item["key"]) if "key" in item else Cell(item["table"], item["row"], item["column"])
+    if kind == "delete":
+        return [cell] if reads.cells.get(cell) else []
+    # A batch succeeds as a whole even if such a condition fails.
+    return [] if item.get("if_version") == 0 and reads.cells.get(cell) else [cell]
+
+
+def _written_by(request: Request, reads: Reads) -> list[Cell]:
     """Reads the request itself, so that no kind of call can be forgotten."""
     route, *names = (unquote(segment) for segment in request.path[1:].split("/"))
     query = request.query or {}
     if route in ("txn", "batch", "message"):
         body = json.loads(request.body or b"")
         items = [body] if route == "message" else body["then"] if route == "txn" else body
-        return [_name_in(item) for item in items if item.get("op") not in _UNCHANGING]
-    if route not in ("kv", "data"):
+    elif route not in ("kv", "data"):
         return []
-    if len(names) == (route == "data"):
+    elif len(names) == (route == "data"):
         prefix, start, end = (str(query.get(bound) or "") for bound in ("prefix", "from", "to"))
-        deleted = Span(names[0] if names else None, prefix, start, end or None)
-        return [cell for cell, entry in reads.cells.copy().items() if entry and cell in deleted]
-    if route == "data" and len(names) == 2:
-        row = RowName(*names)
-        return [Cell(*row, column) for column in json.loads(request.body)] if request.body else [row]
-    # A new TTL changes no version.
-    if request.method == "PATCH" and "op" not in query:
-        return []
-    return [cell_of("/".join(names)) if route == "kv" else Cell(*names)]
+        return _present(reads, Span(names[0] if names else None, prefix, start, end or None))
+    else:
+        named = {"key": "/".join(names)} if route == "kv" else dict(zip(Cell._fields, names, strict=False))
+        if route == "data" and len(names) == 2 and request.body:
+            columns = json.loads(request.body)
+            items = [{**named, "column": name, "op": "put" if columns[name] else "delete"} for name in columns]
+        else:
+            kind = query.get("op", "touch") if request.method == "PATCH" else request.method.lower()
+            items = [{**named, "op": kind}]
+    return [cell for item in items for cell in _written_by_item(item, reads)]

@@ -83,7 +83,6 @@ class Rivalry:
             return True
         contested = reads.changed_by(writes.by_cell)
         self._lines.last_loss = clock(), [*contested]
-        self.turn.has_lost |= self._has_turn
         # A run that has met a contradiction may have ended before its writes.
         self._written = (_names_written(writes.by_cell) | _names_read(contested.values())) or self._written
         read = _names_read(reads.conditions)
@@ -96,6 +95,7 @@ class Rivalry:
                 self.turn.prolong(pause)
                 return await self._pause(pause)
         else:
+            self.turn.has_lost |= self._has_turn
             self.turn.leave()
             if not await self._pause(pause):
                 return False

@@ -36,6 +36,8 @@ class _Line:
     holders: list[Turn] = dataclasses.field(default_factory=list)
     waiting: list[Turn] = dataclasses.field(default_factory=list)
     served_at: float = -math.inf
+    served_in_order_at: float = -math.inf
+    """When a call was last served that was older than all waiting ones."""
     overdue_at: float = -math.inf
 
     def last_overdue(self) -> float:
@@ -47,7 +49,7 @@ class _Line:
             if (turn := self.waiting[at]).admit() or turn.line is not self:
                 continue
             # The holder that keeps this call waiting keeps all younger ones waiting too.
-            if not any(holder.may_be_passed() for holder in self.holders):
+            if not any(holder.has_lost for holder in self.holders):
                 return
             at += 1
 
@@ -76,7 +78,7 @@ class Turn:
         self.left_line: int | None = None
         """The moment at which it has got its turn, if it has waited for that in a line."""
         self.has_lost = False
-        """Whether the call has lost a run that began in its turn."""
+        """Whether the call keeps losing, even in its turn."""
         self._lines = lines
         self.call = call
         self._claims: list[_Claim] = []
@@ -98,16 +100,13 @@ class Turn:
 
     @property
     def served_at(self) -> float:
-        return max(self._served_at, line.served_at) if (line := self.line) else self._served_at
+        if not (line := self.line):
+            return self._served_at
+        # Younger calls that pass a loser do not stop its clock, or it would never end.
+        return max(self._served_at, line.served_in_order_at if self.has_lost else line.served_at)
 
     def _length(self) -> float:
         return TURN_SECONDS + TURN_RUNS * self.call.run
-
-    def may_be_passed(self) -> bool:
-        return self.has_lost and self.call.run > TURN_SECONDS
-
-    def _is_too_slow_for(self, other: Turn) -> bool:
-        return self.call.run > other._length()
 
     def ask(self, read: Iterable[Hashable], written: Iterable[Hashable]) -> bool:
         """Asks for a turn with these claims in place of any others. Returns whether the call may run now."""
@@ -125,7 +124,13 @@ class Turn:
             return max((line.last_overdue() for line in lines if line), default=-math.inf)
 
     def leave(self) -> None:
-        self.ask((), ())
+        """Gives the turn to a call that has not lost, or else several losers would keep it among themselves."""
+        with self._lines.guard:
+            self._ends_at = -math.inf
+            for line in self._held.values():
+                if following := next((turn for turn in line.waiting if not turn.has_lost), None):
+                    following.admit()
+            self.ask((), ())
 
     def _renew(self, awaits: bool) -> bool:
         """Gives the turn up and asks again. No younger call gets in between."""
@@ -150,7 +155,7 @@ class Turn:
         by_key, now, running = self._lines.by_key, clock(), set[Turn]()
         for line in self.line, *(by_key.get((name, not is_write)) for name, is_write in self._claims):
             for holder in line.holders if line else ():
-                if holder._ends_at <= now or (holder.has_lost and holder._is_too_slow_for(self)):
+                if holder._ends_at <= now or (holder.has_lost and holder.call.run > TURN_RUNS * self.call.run):
                     continue
                 if holder.rank < self.rank:
                     self._move_to(line)
@@ -220,7 +225,7 @@ class Turn:
                 return
             if self.call.left() <= self.call.seconds / 2:
                 for holder in line.holders:
-                    holder.has_lost |= holder._is_too_slow_for(self)
+                    holder.has_lost |= holder.call.run > self._length()
             self.admit()
 
     def end(self, is_served: bool) -> None:
@@ -229,9 +234,10 @@ class Turn:
                 self._outer._inner.discard(self)
             self._outer, self._claims, self._ends_at, self.call.turn = None, [], -math.inf, None
             for line in self._held.values():
-                # Younger calls that pass a loser do not stop its clock, or it would never end.
-                if is_served and line.waiting and self.rank < line.waiting[0].rank:
+                if is_served and line.waiting:
                     line.served_at = clock()
+                    if self.rank < line.waiting[0].rank:
+                        line.served_in_order_at = line.served_at
                 # Under overload the oldest calls are cancelled in their turns, and only young ones have time to finish.
                 if not is_served and line.waiting:
                     line.waiting[-1].admit()

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use http::Method;
 use percent_encoding::percent_decode_str;
+use quoring_api::command::{KV_COLUMN, KV_TABLE, Version};
 use serde::{Deserialize, de::IgnoredAny};
 
 use super::{
@@ -22,14 +23,8 @@ use crate::{
 pub(super) const MAX_SPOILED_RUNS: u32 = 3;
 
 #[derive(Debug)]
-enum Written {
-    Cell(CellName),
-    Row(RowName),
-}
-
-#[derive(Debug)]
 struct Spoiler {
-    written: Written,
+    written: CellName,
     /// Whether a further function has committed the write.
     is_transaction: bool,
 }
@@ -49,10 +44,7 @@ impl OutsideWrites {
     /// Returns a number for a write that spoils the run.
     pub(super) fn note(&mut self, request: &Request, reads: &Reads, is_transaction: bool) -> Option<u64> {
         self.has_any = true;
-        let written = written_by(request, reads)?.into_iter().find(|written| match written {
-            Written::Cell(cell) => reads.version(cell).is_some(),
-            Written::Row(row) => reads.depends_on_row(row),
-        })?;
+        let written = written_by(request, reads)?.into_iter().find(|cell| reads.version(cell).is_some())?;
         self.last_number += 1;
         self.spoilers.insert(self.last_number, Spoiler { written, is_transaction });
         Some(self.last_number)
@@ -73,12 +65,9 @@ impl OutsideWrites {
         let Some(Spoiler { written, is_transaction }) = self.spoilers.values().next() else {
             return String::new();
         };
-        let name = match written {
-            Written::Cell(cell) => match cell.key() {
-                Key::Flat(key) => format!("{key:?}"),
-                Key::Cell { table, row, column } => format!("{:?}", (table, row, column)),
-            },
-            Written::Row(RowName { table, row }) => format!("{:?}", (table, row)),
+        let name = match written.key() {
+            Key::Flat(key) => format!("{key:?}"),
+            Key::Cell { table, row, column } => format!("{:?}", (table, row, column)),
         };
         let by = if *is_transaction { "a further function" } else { "the client" };
         format!(
@@ -98,6 +87,7 @@ struct Item {
     table: Option<String>,
     row: Option<String>,
     column: Option<String>,
+    if_version: Option<Version>,
 }
 
 #[derive(Deserialize)]
@@ -106,25 +96,31 @@ struct Operations {
 }
 
 impl Item {
-    fn written(self) -> Option<Written> {
-        // A new TTL changes no version.
-        if matches!(&*self.op, "get" | "GET" | "list" | "touch") {
-            return None;
-        }
-        Some(match (self.key, self.column) {
-            (Some(key), _) => cell(Key::Flat(&key)),
-            (None, Some(column)) => cell(Key::cell(&self.table?, &self.row?, &column)),
-            (None, None) => Written::Row(RowName { table: self.table?, row: self.row? }),
-        })
+    fn written(self, reads: &Reads) -> Vec<CellName> {
+        let (table, row) = (self.table.unwrap_or_default(), self.row.unwrap_or_default());
+        let cell = match (&self.key, &self.column) {
+            // A new TTL changes no version.
+            _ if matches!(&*self.op, "get" | "GET" | "list" | "touch") => return Vec::new(),
+            (Some(key), _) => CellName::of(Key::Flat(key)),
+            (None, Some(column)) => CellName::of(Key::cell(&table, &row, column)),
+            (None, None) => return present(reads, &Span::of_row(&RowName { table, row })),
+        };
+        let changes = match reads.present.contains_key(&cell) {
+            // A batch succeeds as a whole even if such a condition fails.
+            true => self.if_version != Some(0),
+            false => !self.op.eq_ignore_ascii_case("delete"),
+        };
+        Vec::from_iter(changes.then_some(cell))
     }
 }
 
-fn cell(key: Key<'_>) -> Written {
-    Written::Cell(CellName::of(key))
+/// A delete changes nothing that the run has read as absent.
+fn present(reads: &Reads, deleted: &Span) -> Vec<CellName> {
+    deleted.among(&reads.present).map(|(cell, _)| cell.clone()).collect()
 }
 
 /// Reads the request itself, so that no kind of call can be forgotten.
-fn written_by(request: &Request, reads: &Reads) -> Option<Vec<Written>> {
+fn written_by(request: &Request, reads: &Reads) -> Option<Vec<CellName>> {
     let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
     let parameter = |name: &str| {
         request
@@ -134,13 +130,16 @@ fn written_by(request: &Request, reads: &Reads) -> Option<Vec<Written>> {
             .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
             .map(decode)
     };
-    let of_items = |items: Vec<Item>| items.into_iter().filter_map(Item::written).collect();
+    let of_items = |items: Vec<Item>| items.into_iter().flat_map(|item| item.written(reads)).collect();
+    let of_cell = |op: &str, table: &str, row: &str, column: &str| {
+        let [table, row, column] = [table, row, column].map(|name| Some(name.to_owned()));
+        Item { op: op.into(), key: None, table, row, column, if_version: None }
+    };
     let of_range = |table: Option<&str>| {
         let (prefix, from, to) =
             (parameter("prefix").unwrap_or_default(), parameter("from"), parameter("to"));
         let names = RangeJson { table: None, prefix, from, to }.names()?;
-        let deleted = Span { table: table.map(str::to_owned), names };
-        Some(deleted.among(&reads.present).map(|(cell, _)| Written::Cell(cell.clone())).collect())
+        Some(present(reads, &Span { table: table.map(str::to_owned), names }))
     };
     let segments = Vec::from_iter(request.path.path().split('/').skip(1).map(decode));
     match Vec::from_iter(segments.iter().map(String::as_str))[..] {
@@ -149,14 +148,23 @@ fn written_by(request: &Request, reads: &Reads) -> Option<Vec<Written>> {
         ["message"] => Some(of_items(vec![serde_json::from_slice(&request.body).ok()?])),
         ["kv"] => of_range(None),
         ["data", table] => of_range(Some(table)),
-        ["data", table, row] if request.body.is_empty() => Some(vec![Written::Row(RowName::new(table, row))]),
+        ["data", table, row] if request.body.is_empty() => {
+            Some(present(reads, &Span::of_row(&RowName::new(table, row))))
+        }
         ["data", table, row] => {
-            let columns: BTreeMap<String, IgnoredAny> = serde_json::from_slice(&request.body).ok()?;
-            Some(columns.keys().map(|column| cell(Key::cell(table, row, column))).collect())
+            let columns: BTreeMap<String, Option<IgnoredAny>> = serde_json::from_slice(&request.body).ok()?;
+            let items = columns.iter().map(|(column, value)| {
+                of_cell(if value.is_some() { "put" } else { "delete" }, table, row, column)
+            });
+            Some(of_items(items.collect()))
         }
         _ if request.method == Method::PATCH && parameter("op").is_none() => None,
-        ["kv", ref parts @ ..] => Some(vec![cell(Key::Flat(&parts.join("/")))]),
-        ["data", table, row, column] => Some(vec![cell(Key::cell(table, row, column))]),
+        ["kv", ref parts @ ..] => {
+            Some(of_items(vec![of_cell(request.method.as_str(), KV_TABLE, &parts.join("/"), KV_COLUMN)]))
+        }
+        ["data", table, row, column] => {
+            Some(of_items(vec![of_cell(request.method.as_str(), table, row, column)]))
+        }
         _ => None,
     }
 }
@@ -172,7 +180,11 @@ mod tests {
         for key in [Key::Flat("a/b"), Key::cell("t", "r", "c")] {
             assert!(reads.note(CellName::of(key), Some(BatchReply::new(1, None, None, None))).is_ok());
         }
+        assert!(reads.note(CellName::of(Key::Flat("absent")), None).is_ok());
         for (method, path, body, spoils) in [
+            (Method::PUT, "/kv/absent", "", true),
+            (Method::POST, "/batch", r#"[{"op": "delete", "key": "absent"}]"#, false),
+            (Method::POST, "/batch", r#"[{"op": "put", "key": "a/b", "if_version": 0}]"#, false),
             (Method::PUT, "/kv/a%2Fb", "", true),
             (Method::PUT, "/kv/a", "", false),
             (Method::PATCH, "/data/t/r/c?op=add", "1", true),

@@ -65,12 +65,6 @@ impl Reads {
             && span.among(&self.present).all(|(_, known)| known.bytes.is_some())
     }
 
-    /// Returns whether any cell of a row has been read, be it as absent.
-    pub(super) fn depends_on_row(&self, row: &RowName) -> bool {
-        Span::of_row(row).among(&self.single).next().is_some()
-            || self.lists.iter().any(|list| list.span.has_row(row))
-    }
-
     /// Returns the names with which a list of `span` begins, as far as an earlier list has read them.
     pub(super) fn known_start(&self, span: &Span, list: &ListJson) -> Option<NameRange> {
         let suitable = self.lists.iter().filter(|known| known.has_values || !list.values);

@@ -100,9 +100,6 @@ impl<'a> Rivalry<'a> {
         if self.conflicts == 1 && writes.is_empty() {
             return true;
         }
-        if self.has_turn {
-            self.turn.note_loss();
-        }
         let (read, written) = self.claims(reads, writes);
         let losing_for = self.losing_since.get_or_insert_with(Instant::now).elapsed();
         let pause = self.back_off(run, losing_for);
@@ -113,6 +110,9 @@ impl<'a> Rivalry<'a> {
                 return self.pause(pause).await;
             }
         } else {
+            if self.has_turn {
+                self.turn.note_loss();
+            }
             self.turn.leave();
             if !self.pause(pause).await {
                 return false;
