@@ -105,6 +105,18 @@ class PythonTurns(ClientsTest):
 
         self.play(scenario)
 
+    def test_a_call_that_passes_stops_only_the_clocks_of_younger_ones(self):
+        async def scenario(db):
+            turns = loser, older, quick, younger = [new_turn(db) for _ in range(4)]
+            loser.has_lost, loser.call.run, older.call.run, younger.call.run = True, 1, 1, 1
+            self.assertEqual([turn.ask(["a"], ["a"]) for turn in turns], [True, False, True, False])
+            quick.end(is_served=True)
+            self.assertEqual([turn.served_at > 0 for turn in (older, younger)], [False, True])
+            for turn in loser, older, younger:
+                turn.end(is_served=True)
+
+        self.play(scenario)
+
     def test_only_a_writer_and_a_reader_are_rivals(self):
         async def scenario(db):
             turns = [new_turn(db) for _ in range(4)]

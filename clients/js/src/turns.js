@@ -23,8 +23,6 @@ class Line {
   /** @type {Turn[]} */
   waiting = [];
   servedAt = -Infinity;
-  /** When a call was last served that was older than all waiting ones. */
-  servedInOrderAt = -Infinity;
   overdueAt = -Infinity;
 
   advance() {
@@ -99,8 +97,7 @@ export class Turn {
   }
 
   get servedAt() {
-    // Younger calls that pass a loser do not stop its clock, or it would never end.
-    return Math.max(this.#servedAt, (this.hasLost ? this.line?.servedInOrderAt : this.line?.servedAt) ?? -Infinity);
+    return Math.max(this.#servedAt, this.line?.servedAt ?? -Infinity);
   }
 
   get #lengthMs() {
@@ -267,14 +264,24 @@ export class Turn {
     this.admit();
   }
 
+  /**
+   * Stops only the clocks of younger calls. A loser that others keep passing would otherwise never end.
+   * @param {Line} line
+   */
+  #noteServed(line) {
+    const [older, at] = [placeIn(line.waiting, (other) => other.#isOlderThan(this)), now()];
+    this.#lines.servedAt = at;
+    if (!older) line.servedAt = at;
+    else for (const turn of line.waiting.slice(older)) turn.#servedAt = at;
+  }
+
   /** @param {boolean} isServed */
   end(isServed) {
     if (this.#outer) this.#outer.#innerCalls--;
     [this.#outer, this.#claims, this.#endsAt, this.#call.turn] = [null, [], -Infinity, null];
     for (const [, line] of this.#held) {
       if (!line.waiting.length) continue;
-      if (isServed) line.servedAt = this.#lines.servedAt = now();
-      if (isServed && this.#isOlderThan(line.waiting[0])) line.servedInOrderAt = now();
+      if (isServed) this.#noteServed(line);
       // Under overload the oldest calls are aborted in their turns, and only young ones have time to finish.
       if (!isServed) line.waiting.at(-1)?.admit();
     }

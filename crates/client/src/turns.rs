@@ -88,8 +88,6 @@ struct Line {
     holders: BTreeSet<Rank>,
     waiting: BTreeSet<Rank>,
     served: Arc<Served>,
-    /// Counts only the calls that were older than all waiting ones.
-    served_in_order: Arc<Served>,
     overdue_at: Option<Instant>,
 }
 
@@ -251,10 +249,7 @@ impl State {
             }
         }
         let line = claim.and_then(|claim| self.lines.get_mut(claim));
-        // Younger calls that pass a loser do not stop its clock, or it would never end.
-        let served =
-            line.as_ref().map(|line| if own.has_lost { &line.served_in_order } else { &line.served });
-        own.served.follow(served.cloned());
+        own.served.follow(line.as_ref().map(|line| Arc::clone(&line.served)));
         if let Some(line) = line {
             line.waiting.insert(rank);
             if line.waiting.last() == Some(&rank) {
@@ -314,12 +309,9 @@ impl State {
         for claim in &self.expire(rank) {
             let Some(line) = self.lines.get(claim) else { continue };
             match (line.waiting.first(), line.waiting.last()) {
-                (Some(oldest), _) if is_served => {
-                    line.served.note();
-                    if rank < *oldest {
-                        line.served_in_order.note();
-                    }
-                }
+                (Some(oldest), _) if is_served && rank < *oldest => line.served.note(),
+                // Only the clocks of younger calls stop, or a loser that others keep passing would never end.
+                _ if is_served => line.waiting.range(rank..).for_each(|it| self.places[it].served.note()),
                 // Under overload the oldest calls are dropped in their turns, and only young ones can finish.
                 (_, Some(&youngest)) => {
                     self.admit(youngest, true);
@@ -536,6 +528,17 @@ mod tests {
         assert!(!old.ask(&subjects("a"), &subjects("a")) && old.last_overdue_of_rivals().is_none());
         advance(SECOND).await;
         assert!(old.last_overdue_of_rivals().is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_that_passes_stops_only_the_clocks_of_younger_ones() {
+        let lines = Lines::default();
+        let [loser, older] = [(); 2].map(|()| begin(&lines, "a", SECOND, None));
+        loser.note_loss();
+        let (quick, younger) = (asking(&lines, "a"), begin(&lines, "a", SECOND, None));
+        finish(quick);
+        let was_served = |turn: &Turn<'_>| lock(&lines.here()).places[&turn.rank].served.at().is_some();
+        assert_eq!([&older, &younger].map(was_served), [false, true]);
     }
 
     #[tokio::test(start_paused = true)]

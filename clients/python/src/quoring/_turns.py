@@ -36,12 +36,18 @@ class _Line:
     holders: list[Turn] = dataclasses.field(default_factory=list)
     waiting: list[Turn] = dataclasses.field(default_factory=list)
     served_at: float = -math.inf
-    served_in_order_at: float = -math.inf
-    """When a call was last served that was older than all waiting ones."""
     overdue_at: float = -math.inf
 
     def last_overdue(self) -> float:
         return max([self.overdue_at, *(holder.call.last_overdue() for holder in self.holders)])
+
+    def note_served(self, served: Turn) -> None:
+        """Stops only the clocks of younger calls. A loser that others keep passing would otherwise never end."""
+        if not (older := bisect.bisect_left(self.waiting, served.rank, key=_RANK)):
+            self.served_at = clock()
+            return
+        for turn in self.waiting[older:]:
+            turn._served_at = clock()
 
     def advance(self) -> None:
         at = 0
@@ -100,10 +106,7 @@ class Turn:
 
     @property
     def served_at(self) -> float:
-        if not (line := self.line):
-            return self._served_at
-        # Younger calls that pass a loser do not stop its clock, or it would never end.
-        return max(self._served_at, line.served_in_order_at if self.has_lost else line.served_at)
+        return max(self._served_at, line.served_at) if (line := self.line) else self._served_at
 
     def _length(self) -> float:
         return TURN_SECONDS + TURN_RUNS * self.call.run
@@ -235,9 +238,7 @@ class Turn:
             self._outer, self._claims, self._ends_at, self.call.turn = None, [], -math.inf, None
             for line in self._held.values():
                 if is_served and line.waiting:
-                    line.served_at = clock()
-                    if self.rank < line.waiting[0].rank:
-                        line.served_in_order_at = line.served_at
+                    line.note_served(self)
                 # Under overload the oldest calls are cancelled in their turns, and only young ones have time to finish.
                 if not is_served and line.waiting:
                     line.waiting[-1].admit()
