@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from ._nodes import PROBE_DELAY_SECONDS
 from ._runtime import clock
@@ -14,6 +15,8 @@ from ._runtime import clock
 if TYPE_CHECKING:
     from ._outside import OutsideWrites
     from ._turns import Turn
+
+T = TypeVar("T")
 
 COMMIT_READS = 3
 """A commit across shards takes about as long as this many reads."""
@@ -25,7 +28,8 @@ class Queue(Protocol):
         """When the cluster has last served a caller ahead."""
 
 
-class Scope(NamedTuple):
+@dataclasses.dataclass(slots=True)
+class Scope:
     """On whose behalf a thread or task makes its requests."""
 
     call: Call
@@ -34,21 +38,19 @@ class Scope(NamedTuple):
     is_transaction: bool
     """Whether the requests are those of the call's own transaction."""
 
+    async def around(self, work: Callable[..., Awaitable[T]], *arguments: object) -> T:
+        before = _scope.get()
+        try:
+            _scope.set(self)
+            return await work(*arguments)
+        finally:
+            # A coroutine that is collected ends in another context.
+            if _scope.get() is self:
+                _scope.set(before)
+
 
 _scope: ContextVar[Scope | None] = ContextVar("quoring function", default=None)
 current_scope: Callable[[], Scope | None] = _scope.get
-
-
-@contextlib.contextmanager
-def entered(scope: Scope) -> Iterator[None]:
-    before = _scope.get()
-    try:
-        _scope.set(scope)
-        yield
-    finally:
-        # A coroutine that is collected ends in another context.
-        if _scope.get() is scope:
-            _scope.set(before)
 
 
 def running_call() -> Call | None:
@@ -83,7 +85,7 @@ class Call:
         """How long a request may take beyond the delay of a probe. The first has as long as an attempt."""
 
     def spent(self) -> float:
-        for queue, since in self._waits.copy():
+        for queue, since in self._waits and self._waits.copy():
             if (served_at := queue.served_at) > (start := max(since, self._stopped_until)):
                 self._stopped, self._stopped_until = self._stopped + served_at - start, served_at
         return clock() - self._began - self._stopped
@@ -109,15 +111,16 @@ class Call:
                 if wait in call._waits:
                     call._waits.remove(wait)
 
-    @contextlib.contextmanager
-    def requesting(self) -> Iterator[None]:
+    def begin_request(self) -> float:
+        """Returns what `end_request` must get in any case."""
         self._requests.append(sent := self.spent())
-        try:
-            yield
-        finally:
-            self.last_overdue()
-            self._requests.remove(sent)
-            self._allowance = min(self._allowance, COMMIT_READS * (self.spent() - sent))
+        return sent
+
+    def end_request(self, sent: float, has_met_outage: bool) -> None:
+        self._requests.remove(sent)
+        if (took := self.spent() - sent) > PROBE_DELAY_SECONDS + self._allowance or has_met_outage:
+            self.overdue_at = clock()
+        self._allowance = min(self._allowance, COMMIT_READS * took)
 
     def last_overdue(self) -> float:
         """Returns `overdue_at`, with the requests that are still under way."""

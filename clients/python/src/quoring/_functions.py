@@ -10,12 +10,12 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import TypeVar
 
 from . import _checks
-from ._calls import Call, Scope, current_scope, entered
+from ._calls import Call, Scope, current_scope
 from ._connection import is_passing
 from ._outside import MAX_SPOILED_RUNS, OutsideWrites
 from ._reads import Outdated, Reads
 from ._rivalry import Rivalry
-from ._runtime import Runtime, clock
+from ._runtime import Runtime
 from ._source import Send, Source
 from ._transactions import Transactions
 from ._tx import AsyncTransaction
@@ -45,21 +45,21 @@ async def transact(data: Transactions, function: Function[T], timeout: Duration 
     async def send(items: Sequence[Condition | Operation]) -> list[Members]:
         if (left := call.left()) <= 0:
             raise late
-        with entered(own), call.requesting():
-            try:
-                return await data._txn(items, None, max(left, MIN_REQUEST_SECONDS))
-            except QuoringError as error:
-                if is_passing(error):
-                    call.overdue_at = clock()
-                raise
+        sent, has_met_outage = call.begin_request(), False
+        try:
+            return await own.around(data._txn, items, None, max(left, MIN_REQUEST_SECONDS))
+        except QuoringError as error:
+            has_met_outage = is_passing(error)
+            raise
+        finally:
+            call.end_request(sent, has_met_outage)
 
     # Another view may have a session, which has to see its own answers.
     async def read(named: dict[Hashable, Operation]) -> list[Members]:
         return await rivalry.read((id(data), *named), lambda: send([*named.values()]))
 
-    async def run(tx: AsyncTransaction) -> T:
-        with entered(Scope(call, (*own.runs, outside), is_transaction=False)):
-            return await function(tx)
+    def run(tx: AsyncTransaction) -> Awaitable[T]:
+        return Scope(call, (*own.runs, outside), is_transaction=False).around(function, tx)
 
     source = Source(read)
     try:

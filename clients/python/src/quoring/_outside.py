@@ -7,7 +7,7 @@ charges the account and then fails to commit, so running it until the timeout wo
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Container
+from collections.abc import Collection
 from typing import NamedTuple
 from urllib.parse import unquote
 
@@ -65,7 +65,7 @@ class OutsideWrites:
                 return
 
 
-def _present(reads: Reads, deleted: Container[Cell]) -> list[Cell]:
+def _present(reads: Reads, deleted: Span) -> list[Cell]:
     """A delete changes nothing that the run has read as absent."""
     return [cell for cell, entry in reads.cells.copy().items() if entry and cell in deleted]
 

@@ -114,7 +114,7 @@ class Turn:
     def ask(self, read: Iterable[Hashable], written: Iterable[Hashable]) -> bool:
         """Asks for a turn with these claims in place of any others. Returns whether the call may run now."""
         with self._lines.guard:
-            self._claims = [*((name, False) for name in read), *((name, True) for name in written)]
+            self._claims = [(name, False) for name in read] + [(name, True) for name in written]
             return self._renew(awaits=True)
 
     def prolong(self, seconds: float) -> None:
@@ -137,15 +137,18 @@ class Turn:
 
     def _renew(self, awaits: bool) -> bool:
         """Gives the turn up and asks again. No younger call gets in between."""
-        held, self._held, self._awaited = self._held, {}, set()
+        held, self._held, self._has_awaited = self._held, {}, False
+        self._awaited.clear()
         for line in held.values():
             line.holders.remove(self)
             line.overdue_at = max(line.overdue_at, self.call.overdue_at)
         while self._awaiting:
             (older := self._awaiting.pop())._awaited.discard(self)
             older._wake()
-        self._move_to(None)
-        self.admit(awaits)
+        if self.line:
+            self._move_to(None)
+        if self._claims:
+            self.admit(awaits)
         for claim, line in held.items():
             if line.waiting:
                 line.advance()
@@ -155,8 +158,9 @@ class Turn:
 
     def admit(self, awaits: bool = True) -> bool:
         """Takes the turn, or else joins the line of a rival that the call must wait for."""
-        by_key, now, running = self._lines.by_key, clock(), set[Turn]()
-        for line in self.line, *(by_key.get((name, not is_write)) for name, is_write in self._claims):
+        by_key, now, running = self._lines.by_key, clock(), []
+        opposite = [by_key.get((name, not is_write)) for name, is_write in self._claims]
+        for line in self.line, *opposite:
             for holder in line.holders if line else ():
                 if holder._ends_at <= now or (holder.has_lost and holder.call.run > TURN_RUNS * self.call.run):
                     continue
@@ -165,12 +169,12 @@ class Turn:
                     return False
                 # A rival that waits for other calls may be waiting for this one.
                 if awaits and not holder._inner and not holder._awaited:
-                    running.add(holder)
+                    running.append(holder)
         self.left_line = self._lines.flights.moment() if self.line else None
         self._move_to(None)
-        self._awaited, self._has_awaited = running, bool(running)
+        self._awaited, self._has_awaited = set(running), bool(running)
         self._ends_at = now + self._length() * (2 if running else 1)
-        for holder in running:
+        for holder in self._awaited:
             holder._awaiting.append(self)
         for claim in self._claims:
             self._held[claim] = line = by_key.get(claim) or by_key.setdefault(claim, _Line())
