@@ -122,8 +122,8 @@ class Cluster:
             ports.add(free_port())
         self.nodes = [Node(self, port) for port in ports]
         self.urls = [node.url for node in self.nodes]
-        settings = f'[cluster]\nshards = {shards}\nauto_shards = false\nping_interval = "500ms"\ndisk_reserve = "64MiB"\n'
-        settings += f'partitioner = "{partitioner}"\n'
+        settings = f'[cluster]\nshards = {shards}\nauto_shards = false\nping_interval = "500ms"\n'
+        settings += f'disk_reserve = "64MiB"\npartitioner = "{partitioner}"\n'
         (self.dir / "cluster.toml").write_text(settings + "".join(f"[[node]]\nport = {port}\n" for port in ports))
         for words in (["ca"], ["node", "127.0.0.1", "--name", "node"]) if has_tls else ():
             subprocess.run([self.binary, "cert", *words], cwd=self.dir, check=True, capture_output=True)
