@@ -70,12 +70,12 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let of_rows = (!whole_rows.is_empty())
         .then(|| Box::pin(batch_rows::run(&call, &whole_rows, idempotency_key.clone(), bytes_left)));
     let (written, read, of_rows) = tokio::join!(
-        write_rows(&call, &ops, logged, idempotency_key),
+        write_rows(&call, &ops, &logged, idempotency_key),
         read(&call, &ops, reads, &mut budget),
         OptionFuture::from(of_rows),
     );
     let (of_rows, memory_of_rows) = of_rows.unwrap_or_default();
-    let written = written.into_iter().map(|(at, outcome)| (at, budget.count(outcome)));
+    let written = budget.count_written(&ops, &logged, written).into_iter();
     // Each operation goes one of the three ways, and so has exactly one outcome.
     let mut outcomes: Vec<_> =
         written.chain(read).map(|(at, outcome)| (places[at], outcome)).chain(of_rows).collect();
@@ -131,17 +131,17 @@ fn split_by_row(ops: &[Op], is_idempotent: bool) -> (Vec<RowOps>, Vec<RowOps>) {
 async fn write_rows(
     call: &Call,
     ops: &[Op],
-    rows: Vec<RowOps>,
+    rows: &[RowOps],
     idempotency_key: Option<IdempotencyKey>,
 ) -> Vec<(usize, Outcome)> {
     let names: Vec<&str> = rows.iter().map(|(row, _)| row.as_str()).collect();
-    let propose = |part| propose(call, ops, &rows, part, idempotency_key.clone());
+    let propose = |part| propose(call, ops, rows, part, idempotency_key.clone());
     let results = batch::write_rows(call.backend(), &names, propose).await;
     let mut outcomes = Vec::with_capacity(ops.len());
-    for ((_, indexes), result) in rows.into_iter().zip(results) {
+    for ((_, indexes), result) in rows.iter().zip(results) {
         match result {
-            Ok(written) => row_outcomes(&mut outcomes, ops, indexes, written),
-            Err(error) => fail(&mut outcomes, indexes, &error.into()),
+            Ok(written) => row_outcomes(&mut outcomes, ops, indexes.clone(), written),
+            Err(error) => fail(&mut outcomes, indexes.clone(), &error.into()),
         }
     }
     outcomes
@@ -280,7 +280,7 @@ async fn read_through_log(
         fitting -= indexes.len();
         !indexes.is_empty()
     });
-    for (index, mut outcome) in write_rows(call, ops, rows, None).await {
+    for (index, mut outcome) in write_rows(call, ops, &rows, None).await {
         // A read has no effect, whatever became of its entry.
         if let Outcome::Failed(problem @ Problem { kind: Kind::Unknown, .. }) = &mut outcome {
             problem.kind = Kind::Unavailable;

@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::atomic::AtomicUsize,
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
 };
 
 use futures_util::{StreamExt as _, stream};
@@ -18,7 +18,7 @@ use quoring_core::{auth::Digest, shard::ranges::MAX_TXN_RANGES};
 
 use super::{
     batch_ops::{Op, TxnOp},
-    batch_reply::{ReplyBudget, blame, fail},
+    batch_reply::{ReplyBudget, blame, fail, max_changed_read_bytes, over_changed_limit},
     cells,
     outcome::Outcome,
     results::ResultMemory,
@@ -168,7 +168,14 @@ async fn transact_all(
     // Without a map, each row reports that.
     let shards = batch::by_shard(call.backend(), &names, &all).unwrap_or_else(|_| vec![all]);
     let share = (MAX_ROWS_IN_FLIGHT / shards.len().max(1)).max(1);
-    let run = |at: usize| async move { (at, transact(call, rows[at], idempotency_key).await) };
+    // Once the reply has no more memory, no further row with a `get` begins.
+    let is_full = &AtomicBool::new(false);
+    let run = |at: usize| async move {
+        if is_full.load(Relaxed) && !rows[at].txn.then.iter().all(TxnOp::is_change) {
+            return (at, Err(Problem::new(Kind::Busy, over_changed_limit())));
+        }
+        (at, transact(call, rows[at], idempotency_key).await)
+    };
     let mut ended = stream::SelectAll::new();
     for of_shard in shards {
         ended.push(stream::iter(of_shard).map(run).buffer_unordered(share));
@@ -179,7 +186,9 @@ async fn transact_all(
         match result {
             Ok(of_row) => {
                 let has_changes = txn.then.iter().any(TxnOp::is_change);
-                let kept = of_row.into_iter().map(|outcome| keep(budget, outcome, has_changes));
+                let kept = of_row.into_iter().map(|outcome| {
+                    if has_changes { keep(budget, outcome, is_full) } else { budget.charge(outcome) }
+                });
                 outcomes.extend(places.iter().copied().zip(kept));
             }
             Err(mut problem) => match problem.failed.take() {
@@ -194,16 +203,14 @@ async fn transact_all(
     outcomes
 }
 
-/// Counts an outcome against the limits of the reply.
-fn keep(budget: &mut ReplyBudget<'_>, outcome: Outcome, has_changes: bool) -> Outcome {
-    if !has_changes {
-        return budget.charge(outcome);
+/// Counts an outcome of a changed row. The row may have lost these values, so they are sent even if another
+/// request has taken the memory that their transaction had reserved.
+fn keep(budget: &mut ReplyBudget<'_>, outcome: Outcome, is_full: &AtomicBool) -> Outcome {
+    if let Some(bytes) = outcome.read_bytes(ReadCell::json_bytes) {
+        let taken = budget.memory.force(bytes);
+        is_full.store(taken.is_none_or(|taken| taken > max_changed_read_bytes()), Relaxed);
     }
-    // The row may have lost these values, so they are sent even if another request has taken the memory that
-    // their transaction had reserved.
-    let outcome = budget.count(outcome);
-    let _ = budget.memory.add(outcome.read_bytes(ReadCell::json_bytes).unwrap_or(0));
-    outcome
+    budget.spend(outcome)
 }
 
 async fn transact(

@@ -115,6 +115,14 @@ impl ResultMemory {
         Ok(())
     }
 
+    /// Takes this many further bytes for results that must be sent, even if the node has no room. Other
+    /// requests are then refused until they are sent. Returns all that it has taken, or `None` without room.
+    pub(super) fn force(&mut self, bytes: usize) -> Option<usize> {
+        self.bytes += bytes;
+        self.memory.grow_to(self.bytes).inspect_err(|_| self.memory.force_to(self.bytes)).ok()?;
+        Some(self.bytes)
+    }
+
     /// Returns the response. Only a request without an effect may still be refused for lack of memory.
     pub(super) fn respond(mut self, may_refuse: bool, results: &impl Serialize) -> Result<Response, Problem> {
         Text::new(&mut self.memory, may_refuse).into_json(results)

@@ -140,7 +140,8 @@ pub(super) fn too_large() -> Problem {
     Problem::new(
         Kind::TooLarge,
         format!(
-            "a transaction may write {mib} MiB of values, read as much, and delete rows of up to {MAX_RANGE_CELLS} cells; split it"
+            "a transaction may write {mib} MiB of values, read as much, and delete rows of up to \
+             {MAX_RANGE_CELLS} cells; split it, or delete a wider row by DELETE /data/TABLE/ROW"
         ),
     )
 }

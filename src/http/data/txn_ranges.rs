@@ -166,7 +166,8 @@ pub(super) fn failure(condition: &Range) -> &'static str {
 pub(super) fn too_large() -> Problem {
     let detail = format!(
         "the ranges and whole rows of a transaction may have {MAX_RANGE_CELLS} cells and {} MiB together; narrow \
-         them, give a list a 'limit', or read with \"values\": false",
+         them, give a list a 'limit', or read with \"values\": false; GET /data/TABLE/ROW?limit=1000 reads a \
+         larger row in pages",
         MAX_TXN_BYTES >> 20
     );
     Problem::new(Kind::TooLarge, detail)

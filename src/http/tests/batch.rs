@@ -215,3 +215,18 @@ async fn a_row_beyond_the_bound_is_read_in_part() {
     let results = server.post("/batch", &Value::from_iter((0..10).map(get)).to_string()).await.ok().json();
     assert_eq!((&results[8]["status"], &results[9]["status"]), (&json!(200), &json!(413)));
 }
+
+#[tokio::test]
+async fn a_changed_row_gets_its_reads_beyond_the_bound() {
+    let server = Server::start().await;
+    let value = "x".repeat(64 << 10);
+    for key in ["large", "popped"] {
+        server.put(&format!("/kv/{key}"), value.as_bytes()).await.ok();
+    }
+    // These reads use up the bound before the result of the log is counted.
+    let mut ops = vec![json!({ "op": "get", "key": "large" }); 1_025];
+    ops.extend(["get", "delete"].map(|op| json!({ "op": op, "key": "popped" })));
+    let results = server.post("/batch", &Value::from(ops).to_string()).await.ok().json();
+    assert_eq!((&results[1_024]["status"], &results[1_026]["status"]), (&json!(413), &json!(200)));
+    assert!(results[1_025]["value"] == value);
+}

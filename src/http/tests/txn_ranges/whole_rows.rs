@@ -372,3 +372,19 @@ async fn a_slip_deletes_no_row_and_neither_does_an_older_cluster() {
     }
     assert_eq!(server.model.proposals(), 0);
 }
+
+#[tokio::test]
+async fn a_deleted_row_gets_its_values_beyond_the_bound_of_a_batch() {
+    let server = Server::start().await;
+    server.model.set(|settings| settings.max_value_bytes = 4 << 20);
+    let (names, value) = (Vec::from_iter((0..19).map(|row| row.to_string())), "x".repeat(7 << 19));
+    for name in &names {
+        server.put(&format!("/data/t/{name}/c"), value.as_bytes()).await.ok();
+    }
+    let ops = names.iter().flat_map(|name| [on_row("get", name), on_row("delete", name)]);
+    let results = server.results("/batch", ops.collect()).await;
+    for (name, pair) in names.iter().zip(results.as_array().unwrap().chunks(2)) {
+        let is_left = server.send("HEAD", &format!("/data/t/{name}/c"), &[], b"").await.status == 200;
+        assert_ne!(is_left, pair[0]["columns"]["c"]["value"] == value, "{name}");
+    }
+}
