@@ -193,7 +193,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
     };
     let mut next = params.get("cursor")?.map(decode).transpose()?.map(|cursor| cursor.name);
     call.require_version(ClusterVersion::WATCHES)?;
-    let from = params.bound("after")?.map(|id| after_name(&format!("{LEASE_ROWS}{id}")));
+    let from = params.ascending_after()?.map(|id| after_name(&format!("{LEASE_ROWS}{id}")));
     let selection = rows_with(LIFE, names::bounded(LEASE_ROWS, from.as_deref(), None));
     let (mut leases, late) = (Vec::new(), call.deadline - call.timeout / 2);
     'pages: loop {

@@ -80,7 +80,7 @@ pub(crate) async fn keys(call: Call) -> Result<Response, Problem> {
 /// `GET /data`: the tables.
 pub(crate) async fn tables(call: Call) -> Result<Response, Problem> {
     let params = call.params()?;
-    let list = List::Tables(params.consistency()?, params.bound("after")?.map(str::to_owned));
+    let list = List::Tables(params.consistency()?, params.ascending_after()?.map(str::to_owned));
     serve(call, list).await
 }
 

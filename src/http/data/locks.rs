@@ -180,7 +180,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
     let limit = params.limit()?.unwrap_or(MAX_LOCK_PAGE_ROWS).min(MAX_LOCK_PAGE_ROWS);
     let listed = Listed::new("locks", backend.cluster()?);
     let cursor = params.get("cursor")?.map(|text| Cursor::decode(text, listed)).transpose()?;
-    let from = params.bound("after")?.map(after_name);
+    let from = params.ascending_after()?.map(after_name);
     let mut ranges = names::bounded(params.bound("prefix")?.unwrap_or_default(), from.as_deref(), None);
     if let Some(patterns) = visible::restriction(&call.caller, LOCKS_TABLE) {
         ranges = names::allowed(&ranges, &patterns);

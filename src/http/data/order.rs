@@ -41,7 +41,9 @@ impl ByName {
             ));
         }
         match (params.get("order")?, by_name != Self::default()) {
-            (None | Some("ring"), false) => Ok(None),
+            // A loop begins with an empty `after`, and its first page needs the order of the others.
+            (None, false) => Ok(params.get("after")?.map(|_| by_name)),
+            (Some("ring"), false) => Ok(None),
             (None | Some("name"), _) => Ok(Some(by_name)),
             (Some("ring"), true) => Err(Problem::invalid(
                 "'after', 'reverse', 'delimiter' and 'count' need 'order=name', not 'order=ring'",

@@ -54,7 +54,7 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
     let params = call.params()?;
     let consistency = params.consistency()?;
     let (values, limit, cursor) = (params.values()?, params.limit()?, params.get("cursor")?);
-    let after = params.bound("after")?.map(str::to_owned);
+    let after = params.ascending_after()?.map(str::to_owned);
     if !values || limit.is_some() || cursor.is_some() || after.is_some() {
         let listed =
             Listed::new(&format!("columns\n{}\n{table}{row}", table.len()), call.backend().cluster()?);

@@ -146,6 +146,17 @@ impl<'a> Params<'a> {
         }
     }
 
+    /// Returns `after` for a list that only ascends. With `reverse`, the caller expects the names on the
+    /// other side. `reverse` alone is ignored, as released nodes do.
+    pub(crate) fn ascending_after(&self) -> Result<Option<&str>, Problem> {
+        if self.get("after")?.is_some() && self.flag("reverse")? {
+            return Err(Problem::invalid(
+                "this list only ascends, so 'after' cannot be combined with 'reverse'",
+            ));
+        }
+        self.bound("after")
+    }
+
     /// Returns a parameter that is `true`, or `false` by default.
     pub(crate) fn flag(&self, name: &str) -> Result<bool, Problem> {
         match self.get(name)? {

@@ -128,3 +128,25 @@ async fn a_bound_may_lie_behind_the_longest_name() {
     }
     assert_eq!(server.delete(&format!("/kv?from={longest}%00")).await.ok().json()["deleted"], 1);
 }
+
+#[tokio::test]
+async fn an_empty_one_begins_a_list_by_name() {
+    let names = odd_names();
+    let server = server_with(&names).await;
+    for list in ["/kv?after=", "/data/t?after=&limit=5"] {
+        assert_eq!(items(&server, list, false).await, Vec::from_iter(names.clone()), "{list}");
+    }
+}
+
+#[tokio::test]
+async fn a_list_that_only_ascends_refuses_it_in_reverse() {
+    let server = server_with(&["a".into()].into()).await;
+    for path in ["/data", "/data/wide/r", "/leases", "/locks"] {
+        for after in ["", "b"] {
+            let problem = server.get(&format!("{path}?reverse=true&after={after}")).await.problem(400);
+            assert!(problem.to_string().contains("only ascends"), "{path}: {problem}");
+        }
+    }
+    server.get("/data?reverse=true").await.ok();
+    server.get("/data/wide/r?reverse=false&after=0").await.ok();
+}
