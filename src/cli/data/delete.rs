@@ -62,7 +62,11 @@ impl Delete {
             Target::Row { table, row } => block_on(async { Ok(client.delete_row(table, row).await?) })?,
             Target::Value(key) => {
                 let only = self.condition.or(Condition::Always);
-                let failure = |error| slips::of_key(refused(error, &only), key, "delete");
+                // The deletion of a prefix takes no condition.
+                let failure = |error| match only {
+                    Condition::Always => slips::of_key(refused(error, &only), key, "delete"),
+                    _ => refused(error, &only),
+                };
                 block_on(async { client.delete_if(key, &only).await.map_err(failure) })?;
             }
         }
@@ -83,6 +87,12 @@ impl Delete {
             }
             (_, _, Some(_), _) => {
                 "--row needs one table and no other name: quoring delete TABLE --row ROW".into()
+            }
+            // The deletion of a row would drop the condition.
+            ([_, _], None, ..) | ([_], Some(_), ..)
+                if self.condition.or(Condition::Always) != Condition::Always =>
+            {
+                "the column is missing; --if-version needs KEY, or TABLE ROW COLUMN".into()
             }
             (&[table, row], None, ..) | (&[row], Some(table), ..) => format!(
                 "a value is KEY, or TABLE ROW COLUMN; to delete the whole row, run {}",

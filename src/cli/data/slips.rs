@@ -15,9 +15,9 @@ pub(in crate::cli) fn of_table(error: client::Error, name: &str) -> Failure {
         return error.into();
     }
     let prefix = argument("--prefix", as_prefix(name).unwrap_or(name));
+    // A whole command to paste would lack the other options.
     let advice = format!(
-        "the argument names a table, and --tables lists those; to list the keys with this prefix, run `quoring list \
-         {prefix}`"
+        "the argument names a table, and --tables lists those; for keys, give quoring list the option {prefix} instead"
     );
     advised(error.into(), &advice)
 }

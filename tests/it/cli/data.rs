@@ -207,16 +207,16 @@ async fn a_list_continues_after_a_name() {
 async fn a_prefix_in_the_place_of_a_name_is_told_its_option() {
     let cluster = Cluster::shared().await;
     cluster.any().put("/kv/cli-bank/ann", "x").await.is(200);
-    for (line, command, prefix) in [
-        ("list cli-bank/", "list", "--prefix cli-bank/`"),
-        ("list cli-bank --count", "list", "--prefix cli-bank`"),
-        ("list cli-bank/*", "list", "--prefix cli-bank/`"),
-        ("get cli-bank/", "list", "--prefix cli-bank/`"),
-        ("delete cli-bank/", "delete", "--prefix cli-bank/`"),
+    for (line, advice) in [
+        ("list cli-bank/ --values --reverse --limit 1", "the option --prefix cli-bank/ instead"),
+        ("list cli-bank --count", "the option --prefix cli-bank instead"),
+        ("list cli-bank/*", "the option --prefix cli-bank/ instead"),
+        ("get cli-bank/", "`quoring list --prefix cli-bank/`"),
+        ("delete cli-bank/", "`quoring delete --prefix cli-bank/`"),
     ] {
         let output = run(cluster, &line.split(' ').collect::<Vec<_>>()).await;
         let hint = output.stderr.replace(&format!(" --server http://127.0.0.1:{}", cluster.any().port), "");
-        assert!(hint.contains(&format!("`quoring {command} {prefix}")), "{line}: {hint}");
+        assert!(hint.contains(advice), "{line}: {hint}");
         output.fails(4, &["does not exist"]);
     }
     cluster.any().get("/kv/cli-bank/ann").await.says("x");
@@ -232,6 +232,8 @@ async fn a_row_is_deleted_only_by_its_option() {
     for (line, advice) in [
         ("delete cli-row ann", "--table cli-row --row ann"),
         ("delete --table cli-row ann", "--table cli-row --row ann"),
+        ("delete cli-row ann --if-version 9", "the column is missing"),
+        ("delete --table cli-row ann --if-version 9", "the column is missing"),
         ("delete --table cli-row --yes", "--row ROW or --prefix"),
         ("delete --row ann", "TABLE --row ROW"),
         ("delete cli-row name --row ann", "TABLE --row ROW"),
