@@ -247,6 +247,16 @@ async fn the_lines_of_the_guide_and_the_advice_for_an_archive_work_when_pasted()
     {
         paste(&format!("{line} --server {server}")).await;
     }
+    let line =
+        include_str!("../../../docs/guide/import-export.md").lines().find(|it| it.contains("wrangler.json"));
+    for got in [
+        r#"{"remote":"f","none":null}"#,
+        "{\"local\":{\"value\":\"g\"},\"none\":{\"value\":null}}\nSuccess!\n",
+    ] {
+        fs::write(dir.join("wrangler.json"), got).unwrap();
+        paste(&format!("{} --server {server}", line.unwrap())).await;
+    }
+    node.get("/kv/none").await.problem(404);
     fs::write(dir.join("people.csv"), "name;id\nAnn;7\n").unwrap();
     paste("tar -czf 'my people' people.csv").await;
     let refused =
@@ -258,6 +268,8 @@ async fn the_lines_of_the_guide_and_the_advice_for_an_archive_work_when_pasted()
         ("/kv/plain", "a", false),
         ("/kv/coded", "b", true),
         ("/kv/dated", "c", true),
+        ("/kv/remote", "f", false),
+        ("/kv/local", "g", false),
         ("/kv/string", "d", false),
         ("/kv/hash", r#"{"e":"1"}"#, true),
         ("/data/t/7/name", "Ann", false),

@@ -42,6 +42,12 @@ impl<'a> Unpacked<'a> {
                 decoder.window_log_max(MAX_ZSTD_WINDOW_LOG)?;
                 (Box::new(decoder), Some("zstd"), "tar --zstd -xO")
             }
+            // The byte after the signature tells it from a header of CSV.
+            [b'P', b'A', b'R', b'1', 0x15, ..] => {
+                return Err(io::Error::other(
+                    "this is a Parquet file; convert it to CSV or JSON, such as with DuckDB",
+                ));
+            }
             _ => match packed(&head) {
                 Some(packed) => return Err(io::Error::other(packed)),
                 None => (Box::new(source), None, "tar -xO"),

@@ -8,8 +8,8 @@ use super::{
     csv_headers::{is_other_header, looks_like_value, value_in_header},
     csv_records::{Field, Record, records},
     csv_titles::{is_comment, is_late_header, is_ruler, is_title},
-    record::{Options, Sink, Warn},
-    rows::{self, Rows, Value},
+    record::{self, Options, Sink, Value, Warn},
+    rows::Rows,
 };
 use crate::tools::import_export::{cell::Place, error::Error};
 
@@ -108,7 +108,7 @@ pub(super) fn read(
             .zip(texts)
             .enumerate()
             .filter(|(at, (name, _))| !name.is_empty() || index.contains(at));
-        let fields = fields.map(|(_, (name, text))| rows::Field {
+        let fields = fields.map(|(_, (name, text))| record::Field {
             name,
             value: if text.is_empty() { Value::Blank } else { Value::Text(text) },
             place,

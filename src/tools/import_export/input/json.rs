@@ -6,11 +6,13 @@ use std::{collections::BTreeSet, io::BufRead};
 use super::{
     dump,
     json_objects::{Member, Object, compact, objects},
-    record::{JsonError, Options, Sink, Warn},
-    rows::{Field, JSON_TYPE, Rows, Value},
+    record::{Field, JsonError, Options, Sink, Value, Warn},
+    rows::{JSON_TYPE, Rows},
+    ttl_column::TtlColumn,
+    wrapper,
 };
 use crate::tools::import_export::{
-    cell::{Cell, Line},
+    cell::{Cell, Line, Place},
     error::Error,
 };
 
@@ -26,7 +28,7 @@ pub(super) enum Allowed {
 }
 
 enum Kind {
-    Cells,
+    Cells(TtlColumn),
     Consul,
     Records(Rows),
 }
@@ -38,47 +40,81 @@ pub(super) fn read(
     sink: Sink<'_>,
     warn: Warn<'_>,
 ) -> Result<(), Error> {
-    let mut known = None;
+    // The advice for a wrapper holds only as long as no second object follows.
+    let (mut known, mut advice) = (None, None);
     objects(source, |object| {
-        let mut names = BTreeSet::new();
-        if let Some(Member { name, place, .. }) = object.members.iter().find(|it| !names.insert(&it.name)) {
-            return Err(Error::Invalid(*place, format!("two fields are named '{name:.200}'; rename one")));
-        }
-        let place = object.place;
-        let invalid = |why| Error::Invalid(place, why);
-        // The first records may have only the fields that a cell has, too.
-        if matches!(known, Some(Kind::Cells)) && !options.row_columns.is_empty() && options.table.is_some() {
-            known.take_if(|_| names.iter().any(|name| !CELL_FIELDS.contains(&name.as_str())));
-        }
-        let kind = match &mut known {
-            Some(kind) => kind,
-            None => known.insert(kind_of(&object, allowed, options, warn).map_err(invalid)?),
-        };
-        match kind {
-            Kind::Cells => sink(place, cell(&object)?),
-            Kind::Consul => {
-                dump::consul(object.text).map_err(invalid)?.into_iter().try_for_each(|cell| sink(place, cell))
+        advice = known.is_none().then(|| wrapper::advice(&object)).flatten();
+        match (take(&object, &mut known, allowed, options, sink, warn), &advice) {
+            (Err(Error::Invalid(place, why)), Some(advice)) => {
+                Err(Error::Invalid(place, format!("{why}; {advice}")))
             }
-            Kind::Records(rows) => {
-                rows.take(place, object.members.iter().map(field).collect::<Result<_, _>>()?, sink, warn)
-            }
+            (taken, _) => taken,
         }
     })?;
-    if let Some(Kind::Records(rows)) = known {
-        rows.finish(warn);
+    match known {
+        Some(Kind::Records(rows)) => {
+            if let Some(advice) = advice.filter(|_| !rows.is_flat) {
+                warn(format!("the input is one object, and becomes one row; {advice}"));
+            }
+            rows.finish(warn);
+        }
+        Some(Kind::Cells(ttl_column)) => ttl_column.finish(warn),
+        Some(Kind::Consul) | None => {}
     }
     Ok(())
+}
+
+/// Hands over the cells of an object. The first one sets the kind that is `known`.
+fn take(
+    object: &Object<'_>,
+    known: &mut Option<Kind>,
+    allowed: Allowed,
+    options: &Options,
+    sink: Sink<'_>,
+    warn: Warn<'_>,
+) -> Result<(), Error> {
+    let mut names = BTreeSet::new();
+    if let Some(Member { name, place, .. }) = object.members.iter().find(|it| !names.insert(&it.name)) {
+        return Err(Error::Invalid(*place, format!("two fields are named '{name:.200}'; rename one")));
+    }
+    let place = object.place;
+    let invalid = |why| Error::Invalid(place, why);
+    // The first records may have only the fields that a cell has, too.
+    if matches!(known, Some(Kind::Cells(_))) && !options.row_columns.is_empty() && options.table.is_some() {
+        known.take_if(|_| names.iter().any(|name| !is_of_cell(name, options)));
+    }
+    let kind = match known {
+        Some(kind) => kind,
+        None => known.insert(kind_of(object, allowed, options, warn).map_err(invalid)?),
+    };
+    let fields = || object.members.iter().map(field).collect::<Result<Vec<_>, _>>();
+    match kind {
+        Kind::Cells(ttl_column) => sink(place, cell(place, fields()?, ttl_column)?),
+        Kind::Consul => {
+            dump::consul(object.text).map_err(invalid)?.into_iter().try_for_each(|cell| sink(place, cell))
+        }
+        Kind::Records(rows) => rows.take(place, fields()?, sink, warn),
+    }
+}
+
+/// Returns whether a cell may have a field with this name.
+fn is_of_cell(name: &str, options: &Options) -> bool {
+    CELL_FIELDS.contains(&name) || options.ttl_column.as_deref() == Some(name)
 }
 
 fn kind_of(first: &Object<'_>, allowed: Allowed, options: &Options, warn: Warn<'_>) -> Result<Kind, String> {
     let names: Vec<_> = first.members.iter().map(|member| &*member.name).collect();
     let has = |wanted: &[&str]| wanted.iter().all(|name| names.contains(name));
-    // Only records have these options. A single --row-column may well be `key`.
-    let wants_records = options.ttl_column.is_some() || options.row_columns_among(&names).len() > 1;
-    let is_plain =
-        |known: &[&str]| options.row_columns.is_empty() || names.iter().all(|it| known.contains(it));
+    // A single --row-column may well be `key`.
+    let wants_records = options.row_columns_among(&names).len() > 1;
+    // Beside these options, a further field is a column, and no slip.
+    let has_options = !options.row_columns.is_empty() || options.ttl_column.is_some();
     let of_consul = ["key", "value", "flags"];
-    let is_consul = first.place.entry.is_some() && has(&of_consul) && is_plain(&of_consul) && !wants_records;
+    let is_consul = first.place.entry.is_some()
+        && has(&of_consul)
+        && (!has_options || names.len() == of_consul.len())
+        && options.ttl_column.is_none()
+        && !wants_records;
     if allowed == Allowed::Consul || (allowed == Allowed::Any && is_consul) {
         return Ok(Kind::Consul);
     }
@@ -88,13 +124,13 @@ fn kind_of(first: &Object<'_>, allowed: Allowed, options: &Options, warn: Warn<'
         Some(_) => is_named && has_value,
         None => is_named || has(&["row", "column"]),
     };
-    if wants_records || !is_cell || !is_plain(&CELL_FIELDS) {
+    if wants_records || !is_cell || (has_options && !names.iter().all(|name| is_of_cell(name, options))) {
         return Rows::new(&names, false, options).map(Kind::Records);
     }
     if options.row_columns.iter().any(|name| name != "key" && name != "row") {
         warn("--row-column is not used, because each object is a cell that names its own row".into());
     }
-    Ok(Kind::Cells)
+    Ok(Kind::Cells(TtlColumn::new(options)))
 }
 
 fn field<'a>(member: &'a Member<'_>) -> Result<Field<'a>, Error> {
@@ -116,10 +152,10 @@ fn field<'a>(member: &'a Member<'_>) -> Result<Field<'a>, Error> {
     Ok(Field { name, value, place: *place })
 }
 
-fn cell(object: &Object<'_>) -> Result<Cell, Error> {
+fn cell(place: Place, fields: Vec<Field<'_>>, ttl_column: &mut TtlColumn) -> Result<Cell, Error> {
+    let expiry = ttl_column.expiry(&fields)?;
     let (mut line, mut is_json, mut is_null) = (Line::default(), false, false);
-    for member in &object.members {
-        let Field { name, value, place } = field(member)?;
+    for Field { name, value, place } in fields.into_iter().filter(|field| !ttl_column.is(field.name)) {
         let invalid = |why| Error::Invalid(place, why);
         let slot = match name {
             "key" => &mut line.key,
@@ -168,5 +204,9 @@ fn cell(object: &Object<'_>) -> Result<Cell, Error> {
     if is_json {
         line.content_type.get_or_insert_with(|| JSON_TYPE.into());
     }
-    Cell::try_from(line).map_err(|why| Error::Invalid(object.place, why))
+    let cell = Cell::try_from(line).map_err(|why| Error::Invalid(place, why))?;
+    if expiry.is_some() && cell.expiry.is_some() {
+        return Err(Error::Invalid(place, "the cell has a second expiry beside that of --ttl-column".into()));
+    }
+    Ok(Cell { expiry: expiry.or(cell.expiry), ..cell })
 }

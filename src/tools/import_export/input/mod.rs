@@ -12,6 +12,8 @@ mod record;
 mod rows;
 #[cfg(test)]
 mod tests;
+mod ttl_column;
+mod wrapper;
 
 use std::io::{self, BufReader, Read};
 
@@ -113,7 +115,7 @@ impl Reader {
             cell.check(now_ms).map_err(|why| Error::Invalid(place, why))?;
             sink(place, cell)
         };
-        match self.format.unwrap_or_else(|| detect(sample)) {
+        match self.format.unwrap_or_else(|| detect(sample, &self.options)) {
             Format::Ndjson => {
                 let allowed = if self.format.is_some() { Allowed::NotConsul } else { Allowed::Any };
                 json::read(source, allowed, &self.options, sink, warn)
@@ -129,13 +131,13 @@ impl Reader {
 }
 
 /// Tells the format by the first bytes. Consul's dump is JSON, whose reader recognizes it.
-fn detect(sample: &[u8]) -> Format {
+fn detect(sample: &[u8], options: &Options) -> Format {
     let mut sample = sample.trim_ascii_start();
     while let Some(rest) = sample.strip_prefix(MARK) {
         sample = rest.trim_ascii_start();
     }
     match sample {
-        [b'{', ..] if is_etcd(sample) => Format::Etcd,
+        [b'{', ..] if is_etcd(sample, options) => Format::Etcd,
         [] | [b'{', ..] => Format::Ndjson,
         [b'[', rest @ ..] if rest.trim_ascii_start().starts_with(b"{") || may_be_json(sample) => {
             Format::Ndjson
@@ -144,10 +146,12 @@ fn detect(sample: &[u8]) -> Format {
     }
 }
 
-/// Returns whether a text begins as etcd's dump. A record may begin with `count`, too, but has other fields.
-fn is_etcd(sample: &[u8]) -> bool {
+/// Returns whether a text begins as etcd's dump. A record may begin with `count`, too, but has other fields,
+/// or one that `--row-column` names.
+fn is_etcd(sample: &[u8], options: &Options) -> bool {
     let names = json_objects::first_names(sample);
-    names.first().is_some_and(|name| name == "header" || name == "count")
+    !options.row_columns_among(&[]).iter().any(|wanted| names.iter().any(|name| name == wanted))
+        && names.first().is_some_and(|name| name == "header" || name == "count")
         && names.iter().all(|name| ["header", "kvs", "more", "count"].contains(&&**name))
 }
 

@@ -27,6 +27,40 @@ pub(super) type Sink<'a> = &'a mut dyn FnMut(Place, Cell) -> Result<(), Error>;
 /// Takes the warnings about an input.
 pub(super) type Warn<'a> = &'a mut dyn FnMut(String);
 
+pub(super) enum Value {
+    Text(String),
+    /// A number, a truth value, an array or an object.
+    Json(String),
+    /// JSON's `null`.
+    Null,
+    /// An empty field of CSV, which may mean an empty text or none.
+    Blank,
+}
+
+impl Value {
+    /// Returns the value as a name. A number keeps the digits that it is written with.
+    pub(super) fn as_name(&self) -> Result<&str, &'static str> {
+        match self {
+            Self::Json(json) if json.starts_with('{') => {
+                Err("is an object; make it a string or a number, such as with jq")
+            }
+            Self::Json(json) if json.starts_with('[') => {
+                Err("is an array; make it a string or a number, such as with jq")
+            }
+            Self::Text(text) | Self::Json(text) if !text.is_empty() => Ok(text),
+            Self::Null => Err("is null"),
+            _ => Err("is empty"),
+        }
+    }
+}
+
+pub(super) struct Field<'a> {
+    /// It is empty for a field of the index, which pandas and R write without a name.
+    pub(super) name: &'a str,
+    pub(super) value: Value,
+    pub(super) place: Place,
+}
+
 /// How records become rows.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Options {

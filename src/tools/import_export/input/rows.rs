@@ -3,79 +3,41 @@
 
 use std::{collections::BTreeSet, mem};
 
-use quoring_api::{
-    command::{KV_COLUMN, KV_TABLE},
-    units,
-};
+use quoring_api::command::{KV_COLUMN, KV_TABLE};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::record::{Options, Sink, Warn};
+use super::{
+    record::{Field, Options, Sink, Value, Warn},
+    ttl_column::TtlColumn,
+};
 use crate::{
     runtime::clock::Clock,
     tools::import_export::{
-        cell::{Cell, Expiry, Place},
+        cell::{Cell, Place},
         error::Error,
     },
 };
 
 pub(super) const JSON_TYPE: &str = "application/json";
 
-/// The most rows whose names are kept to find a repeated one.
+/// The most rows whose names are kept. Every later name is compared with those.
 const MAX_COMPARED_ROWS: usize = 100_000;
 
 /// Columns whose names promise an expiry.
 const EXPIRY_NAMES: [&str; 4] = ["ttl", "expires_at", "expiration", "expiration_ttl"];
-
-/// From here on, a number is a Unix time in seconds (2001), and no TTL (31 years).
-const FIRST_UNIX_SECOND: f64 = 1e9;
-
-pub(super) enum Value {
-    Text(String),
-    /// A number, a truth value, an array or an object.
-    Json(String),
-    /// JSON's `null`.
-    Null,
-    /// An empty field of CSV, which may mean an empty text or none.
-    Blank,
-}
-
-impl Value {
-    /// Returns the value as a name. A number keeps the digits that it is written with.
-    pub(super) fn as_name(&self) -> Result<&str, &'static str> {
-        match self {
-            Self::Json(json) if json.starts_with('{') => {
-                Err("is an object; make it a string or a number, such as with jq")
-            }
-            Self::Json(json) if json.starts_with('[') => {
-                Err("is an array; make it a string or a number, such as with jq")
-            }
-            Self::Text(text) | Self::Json(text) if !text.is_empty() => Ok(text),
-            Self::Null => Err("is null"),
-            _ => Err("is empty"),
-        }
-    }
-}
-
-pub(super) struct Field<'a> {
-    /// It is empty for a field of the index, which pandas and R write without a name.
-    pub(super) name: &'a str,
-    pub(super) value: Value,
-    pub(super) place: Place,
-}
 
 pub(super) struct Rows {
     /// The columns that name a row; none if the index does.
     pub(super) row_columns: Vec<String>,
     /// The column `value`, if the rows are flat keys or have no other. An empty field there is a value, too.
     value_column: Option<String>,
-    ttl_column: Option<String>,
+    ttl_column: TtlColumn,
     /// Whether the rows are flat keys.
     pub(super) is_flat: bool,
     has_table: bool,
     /// Hashes of the names so far, if their column is a guess. A wrong guess would merge different rows.
     seen: Option<BTreeSet<u64>>,
     now_ms: u64,
-    has_met_ttl: bool,
     has_warned_of_ttl: bool,
     has_warned_of_index: bool,
     /// The first record that gave no cell, and the number of those.
@@ -130,12 +92,11 @@ impl Rows {
         Ok(Self {
             row_columns: row_columns.into_iter().map(Into::into).collect(),
             value_column: value.filter(|value| is_flat || *value == KV_COLUMN).map(Into::into),
-            ttl_column: options.ttl_column.clone(),
+            ttl_column: TtlColumn::new(options),
             is_flat,
             has_table: table.is_some(),
             seen: (is_guess && (!is_flat || names.len() > 2)).then(BTreeSet::new),
             now_ms: Clock::system().wall().0,
-            has_met_ttl: false,
             has_warned_of_ttl: false,
             has_warned_of_index: false,
             empty_records: None,
@@ -150,7 +111,7 @@ impl Rows {
         sink: Sink<'_>,
         warn: Warn<'_>,
     ) -> Result<(), Error> {
-        let (row, expiry) = (self.row_name(place, &fields)?, self.expiry(&fields)?);
+        let (row, expiry) = (self.row_name(place, &fields)?, self.ttl_column.expiry(&fields)?);
         if self.is_flat {
             self.check_flat(place, &fields)?;
         }
@@ -169,11 +130,11 @@ impl Rows {
                 );
             }
             let is_part = self.row_columns.iter().any(|column| column == name);
-            if name.is_empty() || (is_part && !keeps_parts) || self.ttl_column.as_deref() == Some(name) {
+            if name.is_empty() || (is_part && !keeps_parts) || self.ttl_column.is(name) {
                 continue;
             }
             if is_expiry(name)
-                && self.ttl_column.is_none()
+                && self.ttl_column.name.is_none()
                 && !mem::replace(&mut self.has_warned_of_ttl, true)
             {
                 warn(format!(
@@ -204,9 +165,7 @@ impl Rows {
         if let Some((first, count)) = self.empty_records {
             warn(format!("{first}: a record with nothing but its name makes no row ({count} in all)"));
         }
-        if let Some(name) = self.ttl_column.filter(|_| !self.has_met_ttl) {
-            warn(format!("no record has the field '{name}' of --ttl-column, so nothing expires"));
-        }
+        self.ttl_column.finish(warn);
     }
 
     fn row_name(&mut self, place: Place, fields: &[Field<'_>]) -> Result<String, Error> {
@@ -239,10 +198,11 @@ impl Rows {
         let place = parts.first().map_or(place, |part| part.place);
         let checked = Cell::flat(row.clone(), "").check(self.now_ms);
         checked.map_err(|why| Error::Invalid(place, format!("{why}; it comes from {}", source())))?;
-        if let Some(seen) = &mut self.seen
-            && seen.len() < MAX_COMPARED_ROWS
-            && !seen.insert(xxh3_64(row.as_bytes()))
-        {
+        let is_repeated = |seen: &mut BTreeSet<u64>| {
+            let hash = xxh3_64(row.as_bytes());
+            if seen.len() < MAX_COMPARED_ROWS { !seen.insert(hash) } else { seen.contains(&hash) }
+        };
+        if self.seen.as_mut().is_some_and(is_repeated) {
             let why = format!(
                 "'{row:.200}' is repeated in {}, which names the rows; choose a unique column or several with \
                  --row-column, or this one to let later lines win",
@@ -253,25 +213,13 @@ impl Rows {
         Ok(row)
     }
 
-    fn expiry(&mut self, fields: &[Field<'_>]) -> Result<Option<Expiry>, Error> {
-        let Some(field) = fields.iter().find(|field| Some(field.name) == self.ttl_column.as_deref()) else {
-            return Ok(None);
-        };
-        self.has_met_ttl = true;
-        let (Value::Text(text) | Value::Json(text)) = &field.value else { return Ok(None) };
-        let checked = parse_expiry(text.trim()).and_then(|expiry| {
-            Cell { expiry, ..Cell::flat("-".into(), "") }.check(self.now_ms).map(|()| expiry)
-        });
-        checked.map_err(|why| Error::Invalid(field.place, format!("'{:.200}': {why}", field.name)))
-    }
-
     /// Refuses a record that lacks the value of its flat key, or has more than the first one promised.
     fn check_flat(&self, place: Place, fields: &[Field<'_>]) -> Result<(), Error> {
         let value = self.value_column.as_deref().unwrap_or_default();
         if !fields.iter().any(|field| field.name == value) {
             return Err(Error::Invalid(place, format!("'{value}' is missing, and a flat key needs it")));
         }
-        let known = || self.row_columns.iter().chain(&self.value_column).chain(&self.ttl_column);
+        let known = || self.row_columns.iter().chain(&self.value_column).chain(&self.ttl_column.name);
         let is_further =
             |field: &&Field<'_>| !field.name.is_empty() && known().all(|name| name != field.name);
         match fields.iter().find(is_further).filter(|_| !self.has_table) {
@@ -287,22 +235,4 @@ impl Rows {
 
 fn is_expiry(name: &str) -> bool {
     EXPIRY_NAMES.iter().any(|known| name.eq_ignore_ascii_case(known))
-}
-
-/// Parses a field of the TTL column. Redis writes -1 for a key that never expires, and pandas 60.0 for 60.
-fn parse_expiry(text: &str) -> Result<Option<Expiry>, String> {
-    let expiry = match text.parse::<f64>().ok().filter(|number| number.is_finite()) {
-        _ if text.is_empty() => return Ok(None),
-        Some(-1.0) => return Ok(None),
-        Some(ms) if ms >= 1e3 * FIRST_UNIX_SECOND => Some(Expiry::At(ms as u64)),
-        Some(seconds) if seconds >= FIRST_UNIX_SECOND => Some(Expiry::At((seconds * 1e3).round() as u64)),
-        Some(seconds) => Some(Expiry::After((seconds * 1e3).round() as u64)),
-        None => units::parse_duration_ms(text)
-            .ok()
-            .map(Expiry::After)
-            .or(units::parse_time_ms(text).map(Expiry::At)),
-    };
-    expiry.map(Some).ok_or_else(|| {
-        format!("'{text:.200}' is no expiry; use seconds, a TTL such as 30m, or a time such as 2030-01-31T12:00:00Z")
-    })
 }

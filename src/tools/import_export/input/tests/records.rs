@@ -66,6 +66,7 @@ fn records_may_resemble_cells_and_dumps() {
     let sparse = r#"{"key":"a","value":"1"} {"key":"b","note":"2"}"#;
     assert_eq!(read(["t", "key", ""], sparse).unwrap(), ["a value 1", "b note 2"]);
     assert_eq!(read(BY_ID, r#"{"count":"3","id":1}"#).unwrap(), ["1 count 3"]);
+    assert_eq!(read(["t", "header", ""], r#"{"header":"a","count":"3"}"#).unwrap(), ["a count 3"]);
     let flags = r#"[{"id":1,"key":"k","value":"v","flags":"f"}]"#;
     assert_eq!(read(BY_ID, flags).unwrap(), ["1 key k", "1 value v", "1 flags f"]);
 }
@@ -115,7 +116,18 @@ fn a_bad_record_names_its_line_and_its_field() {
         (FLAT, "{\"k\":1,\"value\":2}\n{\"k\":2}", "line 2: 'value' is missing"),
         (FLAT, "{\"k\":1,\"value\":2}\n{\"k\":2,\"value\":2,\"x\":3}", "line 2: 'x' is neither"),
         (["t", "", "ttl"], "id,ttl\n1,soon", "line 2: 'ttl': 'soon' is no expiry"),
-        (["t", "", "ttl"], "id,ttl\n1,0", "line 2: 'ttl': a TTL must be"),
+        (["t", "", "ttl"], "id,ttl\n1,-5", "line 2: 'ttl': a TTL must be"),
+        (
+            ["t", "", "ttl"],
+            "id,ttl\n1,2030-01-01 10:00:00",
+            "line 2: 'ttl': '2030-01-01 10:00:00' is no expiry",
+        ),
+        (
+            ["", "", "ttl"],
+            r#"{"key":"a","value":"","ttl":1,"expires_at":"2030-01-01T10:00:00Z"}"#,
+            "line 1: the cell has a second",
+        ),
+        (BY_ID, "PAR1\x15\x04", "this is a Parquet file"),
         (["t", "", "tll"], "id,ttl\n1,5", "line 1: --ttl-column must be one of: id, ttl"),
         (GUESSED, ",a\n0,x\n0,y", "line 3: '0' is repeated in the index"),
     ] {
@@ -156,6 +168,7 @@ fn a_ttl_column_is_used_or_gets_a_warning() {
         (BY_ID, "id,TTL\n1,5\n2,5", 2, "use --ttl-column TTL"),
         (BY_ID, r#"{"id":1,"a":1} {"id":2,"ttl":5}"#, 2, "use --ttl-column ttl"),
         (["t", "id", "tll"], r#"{"id":1,"a":1}"#, 1, "no record has the field 'tll'"),
+        (["", "", "tll"], r#"{"key":"a","value":"1"}"#, 1, "no record has the field 'tll'"),
         (BY_ID, r#"{"id":1,"a":null} {"id":2}"#, 0, "makes no row (2 in all)"),
     ] {
         let read = read(options, text).unwrap();
@@ -189,5 +202,38 @@ fn archives_are_unpacked_and_their_damage_is_named() {
         [(&b"\xfd7zXZ\0"[..], "`xz -dc`"), (b"BZh91AY&SY", "`bzip2 -dc`"), (b"PK\x03\x04", "`funzip`")]
     {
         assert!(read(BY_ID, head).unwrap_err().ends_with(advice));
+    }
+}
+
+#[test]
+fn an_index_that_starts_again_is_noticed_however_late() {
+    let rows: String = (0..100_001).chain([0]).map(|index| format!("{index},x\n")).collect();
+    let error = read(GUESSED, format!(",name\n{rows}")).unwrap_err();
+    assert!(error.starts_with("line 100003: '0' is repeated in the index"), "{error}");
+}
+
+#[test]
+fn cells_stay_cells_with_a_ttl_column() {
+    let text = r#"{"table":"x","row":"r","column":"c","value":"red","ttl":60} {"key":"k","base64":"YQ==","ttl":0}
+        {"key":"duck","value":"1","ttl":"2030-03-17 18:46:40+01"}
+        {"key":"panda","value":"1","ttl":"2030-03-17 17:46:40.000000+00:00"}"#;
+    let expected = [
+        "r c red After(60000)",
+        "k value a",
+        "duck value 1 At(1900000000000)",
+        "panda value 1 At(1900000000000)",
+    ];
+    assert_eq!(read(["", "", "ttl"], text).unwrap(), expected);
+}
+
+#[test]
+fn a_document_that_wraps_its_records_is_told_its_filter() {
+    let scan = r#"{"Count":2,"Items":[{"id":"a"},{"id":"b"}]}"#;
+    assert!(read(GUESSED, scan).unwrap()[1].ends_with("`jq '.Items[]'`"));
+    assert!(read(BY_ID, scan).unwrap_err().ends_with("`jq '.Items[]'`"));
+    let nested = r#"{"took":1,"links":[{}],"hits":{"the hits":[ {"id":"a"}]}}"#;
+    assert!(read(GUESSED, nested).unwrap()[2].ends_with(r#"`jq '.hits."the hits"[]'`"#));
+    for (records, cells) in [(r#"{"id":1,"a":[{}]} {"id":2,"a":[{}]}"#, 2), (r#"{"id":1,"a":[2]}"#, 1)] {
+        assert_eq!(read(BY_ID, records).unwrap().len(), cells, "{records}");
     }
 }
