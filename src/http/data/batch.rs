@@ -272,7 +272,7 @@ async fn read_through_log(
 ) -> Vec<(usize, Outcome)> {
     let (mut fitting, problem) = match budget.expect(call, ops, &rows).await {
         Ok(fitting) => (fitting, over_reply_limit()),
-        Err(full) => (0, full.into()),
+        Err(problem) => (0, problem),
     };
     let mut outcomes = Vec::new();
     rows.retain_mut(|(_, indexes)| {

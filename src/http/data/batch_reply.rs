@@ -6,7 +6,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use quoring_api::{command::MAX_READ_BYTES, error::Error};
+use quoring_api::command::MAX_READ_BYTES;
 
 use super::{
     batch_ops::{Op, OpKind},
@@ -36,7 +36,12 @@ pub(super) struct ReplyBudget<'a> {
 impl ReplyBudget<'_> {
     /// Reserves memory for the values of rows that are about to go through a log. Returns the number of the
     /// first `get`s of unchanged rows that are within the limit.
-    pub(super) async fn expect(&mut self, call: &Call, ops: &[Op], rows: &[RowOps]) -> Result<usize, Error> {
+    pub(super) async fn expect(
+        &mut self,
+        call: &Call,
+        ops: &[Op],
+        rows: &[RowOps],
+    ) -> Result<usize, Problem> {
         let (mut changed, mut of_changed, mut of_others) = (Vec::new(), Vec::new(), Vec::new());
         for (row, indexes) in rows {
             let gets = indexes.iter().map(|index| &ops[*index]).filter(|op| op.kind == OpKind::Get);
@@ -53,10 +58,11 @@ impl ReplyBudget<'_> {
             let of_shards = shards.map_or(1, |shards| shards.len()) * MAX_READ_BYTES;
             let (gets, most_bytes) = (of_changed.len(), of_shards.min(max_changed_read_bytes()));
             if self.memory.add_stored(call, of_changed, most_bytes).await? < gets && most_bytes < of_shards {
-                return Err(Error::Refused(over_changed_limit()));
+                // Clients would take a 409 for the recorded verdict on an earlier attempt with this key.
+                return Err(Problem::new(Kind::TooLarge, over_changed_limit()));
             }
         }
-        self.memory.add_stored(call, of_others, self.bytes_left.load(Relaxed)).await
+        Ok(self.memory.add_stored(call, of_others, self.bytes_left.load(Relaxed)).await?)
     }
 
     /// Counts the values in the outcomes of rows that went through a log.

@@ -14,7 +14,10 @@ use quoring_api::{
     command::{Command, IdempotencyKey, Write, WriteResult},
     transaction::{MAX_TXN_BYTES, MAX_TXN_ITEMS},
 };
-use quoring_core::{auth::Digest, shard::ranges::MAX_TXN_RANGES};
+use quoring_core::{
+    auth::Digest,
+    shard::ranges::{MAX_TXN_RANGES, MAX_UNPREVIEWED_BYTES},
+};
 
 use super::{
     batch_ops::{Op, TxnOp},
@@ -31,7 +34,7 @@ use crate::{
         error::{Kind, Problem},
         routing::request::Call,
     },
-    runtime::read_cell::ReadCell,
+    runtime::{memory::budgets::RESPONSE_BUDGET, read_cell::ReadCell},
 };
 
 /// The transactions of one batch in flight at once. Each shard has an equal share and at least one, so that a
@@ -167,7 +170,9 @@ async fn transact_all(
     let (names, all): (Vec<&str>, Vec<usize>) = rows.iter().map(|row| row.name()).zip(0..).unzip();
     // Without a map, each row reports that.
     let shards = batch::by_shard(call.backend(), &names, &all).unwrap_or_else(|_| vec![all]);
-    let share = (MAX_ROWS_IN_FLIGHT / shards.len().max(1)).max(1);
+    // Each transaction reserves room for its read, and one batch must leave most of that memory to others.
+    let in_flight = MAX_ROWS_IN_FLIGHT.min(RESPONSE_BUDGET.bytes() / 8 / MAX_UNPREVIEWED_BYTES);
+    let share = (in_flight / shards.len().max(1)).max(1);
     // Once the reply has no more memory, no further row with a `get` begins.
     let is_full = &AtomicBool::new(false);
     let run = |at: usize| async move {
