@@ -165,6 +165,20 @@ class PythonTurns(ClientsTest):
 
         self.play(scenario)
 
+    def test_an_outside_write_with_one_idempotency_key_spoils_one_run(self):
+        async def scenario(db):
+            async def function(tx):
+                await increment(tx, "keyed/n")
+                await db.add("keyed/n", idempotency_key="keyed")
+                if next(runs) < 4:
+                    self.node.must("PATCH", "/kv/keyed/n?op=add", "1")
+
+            runs = itertools.count()
+            await db.transact(function)
+            self.assertEqual((await db.get("keyed/n")).number, 6)
+
+        self.play(scenario)
+
     def test_overlapping_ranges_take_turns(self):
         async def scenario(db):
             async def count(tx):

@@ -38,9 +38,10 @@ function writtenByItem({ type, op = type.toLowerCase(), key, table, row, column,
   if (key === undefined && column === undefined) return reads.presentIn(Range.ofRow(table, row));
   /** @type {Cell} */
   const cell = key === undefined ? [table, row, column] : cellOf(key);
-  if (op === "delete") return reads.versionOf(cell) ? [cell] : [];
+  const seen = reads.versionOf(cell) ?? 0n;
+  if (op === "delete" && !seen) return [];
   // A batch succeeds as a whole even if such a condition fails.
-  return version === 0 && reads.versionOf(cell) ? [] : [cell];
+  return version === undefined || Number(version) === Number(seen) ? [cell] : [];
 }
 
 /** @type {(request: Request, reads: Reads) => Cell[]} Reads the request itself, so that no call is forgotten. */
@@ -75,14 +76,17 @@ export class OutsideWrites {
   /** @type {Reads | null} A socket that the function has opened keeps its scope, and must not keep its values. */
   #reads;
   #servers;
+  #keys;
   #isForbidden;
 
   /**
    * @param {Reads} reads
    * @param {readonly string[]} servers
+   * @param {Set<string | undefined>} keys Those of the call's earlier spoilers. A repeat with one changes nothing.
    * @param {boolean} isForbidden
    */
-  constructor(reads, servers, isForbidden) {
+  constructor(reads, servers, keys, isForbidden) {
+    this.#keys = keys;
     this.#reads = reads;
     this.#servers = servers;
     this.#isForbidden = isForbidden;
@@ -94,11 +98,12 @@ export class OutsideWrites {
    */
   note(request, servers, isTransaction) {
     const reads = this.#reads;
-    if (!reads || !servers.some((server) => this.#servers.includes(server))) return;
+    if (!reads || this.#keys.has(request.key) || !servers.some((server) => this.#servers.includes(server))) return;
     this.hasAny = true;
     for (const written of writtenBy(request, reads)) {
       const [failed] = reads.changedBy([written]);
       if (!failed) continue;
+      if (request.key) this.#keys.add(request.key);
       const spoiler = { written, failed, isTransaction };
       this.spoilers.set(request, spoiler);
       if (!this.#isForbidden) return;

@@ -35,6 +35,7 @@ export class Rivalry {
   #lostRunAt = 0;
   #backoffMs = 0;
   #losingSince = Infinity;
+  #hasContext = true;
   #hasTurn = false;
   #hasYielded = false;
   /** @type {string[]} */
@@ -53,9 +54,15 @@ export class Rivalry {
     this.turn = new Turn(this.#lines, call);
   }
 
-  beginRun() {
+  /** @param {boolean} hasContext Without one, the clock also stops for the waits of other calls. */
+  beginRun(hasContext) {
+    this.#hasContext = hasContext;
     [this.#began, this.#beganAt] = [this.#call.spent(), now()];
     [this.#hasTurn, this.#hasYielded] = [this.turn.isHeld, false];
+  }
+
+  get #tookMs() {
+    return this.#hasContext ? this.#call.spent() - this.#began : now() - this.#beganAt;
   }
 
   /** Returns whether the cluster has been late since the call's last lost run began. */
@@ -79,7 +86,7 @@ export class Rivalry {
   async beforeCommit({ reads, written }) {
     const contested = this.#backoffMs ? [] : reads.changedBy(written);
     if (!contested.length) return;
-    const [keys, tookMs, loss] = [contested.map(subjectOf), this.#call.spent() - this.#began, this.#lines.lastLoss];
+    const [keys, tookMs, loss] = [contested.map(subjectOf), this.#tookMs, this.#lines.lastLoss];
     if (!this.conflicts) {
       // The commit is not timed yet.
       this.#call.runMs = Math.max(2 * tookMs, MIN_RUN_MS);
@@ -99,7 +106,7 @@ export class Rivalry {
     const [{ turn }, call, { signal }] = [this, this.#call, this.view];
     [this.conflicts, this.#lostRunAt] = [this.conflicts + 1, this.#beganAt];
     if (this.#hasYielded) return turn.wait(signal);
-    call.runMs = Math.max(call.spent() - this.#began, MIN_RUN_MS);
+    call.runMs = Math.max(this.#tookMs, MIN_RUN_MS);
     // The second run of a function that only reads fetches everything at one instant.
     if (this.conflicts === 1 && !written.length) return true;
     const [contested, conditions] = [reads.changedBy(written), reads.conditions()];

@@ -108,7 +108,7 @@ export async function transact(base, work, options, fenced) {
   const call = new Call(ms, options.timeout === undefined, around?.call);
   const view = new TimedView(base, { call, runs: around?.runs ?? [], isTransaction: true }, signal);
   const rivalry = new Rivalry(view, call);
-  const source = new Source(rivalry);
+  const [source, keys] = [new Source(rivalry), new Set()];
   /** @type {Conflict | undefined} */
   let conflict;
   let [isServed, hadWrites, wroteOutside, spoiledRuns, unseenRuns] = [false, false, false, 0, 0];
@@ -119,12 +119,12 @@ export async function transact(base, work, options, fenced) {
     for (let hasTime = true; hasTime; ) {
       connection.checkOpen(signal);
       const run = new Run(source);
-      const outside = new OutsideWrites(run.reads, connection.seeds, spoiledRuns === MAX_SPOILED_RUNS);
+      const outside = new OutsideWrites(run.reads, connection.seeds, keys, spoiledRuns === MAX_SPOILED_RUNS);
       const scope = { call, runs: [...view.scope.runs, outside], isTransaction: false };
       // In Node 20, a context costs a tenth of a transaction. A first run needs one only for the sake of a queue.
       const isSeen = conflict || around || connection.isCrowded || base.session?.turn.isCrowded(connection.functions);
       let outcome;
-      rivalry.beginRun();
+      rivalry.beginRun(Boolean(isSeen));
       // Without a context, any call that waits may be one that this run has made.
       const endWait = isSeen ? undefined : call.waiting(connection, true);
       try {

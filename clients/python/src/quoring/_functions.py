@@ -38,7 +38,7 @@ async def transact(data: Transactions, function: Function[T], timeout: Duration 
     seconds = connection.timeout if timeout is None else _checks.seconds(timeout, "timeout")
     connection.settle()
     call, around = Call(seconds, is_patient=timeout is None), current_scope()
-    own = Scope(call, around.runs if around and call.outer else (), is_transaction=True)
+    own = Scope(call, tuple(run for run in around.runs if run.reads) if around else (), is_transaction=True)
     rivalry, is_served, spoiled_runs = Rivalry(connection.lines, call), False, 0
     late = Unavailable(f"the transaction was not applied, because it has taken more than {seconds:g} s")
 
@@ -62,10 +62,11 @@ async def transact(data: Transactions, function: Function[T], timeout: Duration 
         return Scope(call, (*own.runs, outside), is_transaction=False).around(function, tx)
 
     source = Source(read)
+    keys: set[str] = set()
     try:
         while True:
             reads, writes = Reads(source, len(fences())), Writes()
-            outside = OutsideWrites(reads, connection.seeds, is_forbidden=spoiled_runs == MAX_SPOILED_RUNS)
+            outside = OutsideWrites(reads, connection.seeds, keys, is_forbidden=spoiled_runs == MAX_SPOILED_RUNS)
             rivalry.begin_run()
             try:
                 await source.begin_run()
@@ -84,7 +85,7 @@ async def transact(data: Transactions, function: Function[T], timeout: Duration 
                 is_served = not (isinstance(error, QuoringError) and is_passing(error))
                 raise
             finally:
-                outside.has_ended = True
+                outside.reads = None
             if spoilers := [*outside.spoilers.values()]:
                 spoiled_runs += 1
                 # A function may run further functions, so it gets a last run, in which such a commit is refused.
@@ -97,7 +98,7 @@ async def transact(data: Transactions, function: Function[T], timeout: Duration 
         if rivalry.has_met_outage():
             raise Unavailable(f"{late}: the cluster was late in answering it, or the functions that it has waited for")
     finally:
-        call.has_ended = True
+        call.has_ended, call.outer = True, None
         rivalry.turn.end(is_served)
     text = f"the transaction has met a conflict in {rivalry.conflicts} runs within {seconds:g} s; at last, {last}"
     raise _conflict(text, last.condition)

@@ -42,25 +42,29 @@ class Spoiler(NamedTuple):
 class OutsideWrites:
     """The writes with which one run has changed its own reads."""
 
-    def __init__(self, reads: Reads, servers: Collection[str], is_forbidden: bool) -> None:
+    def __init__(self, reads: Reads, servers: Collection[str], keys: set[str], is_forbidden: bool) -> None:
+        """`keys` has the idempotency keys of the call's earlier spoilers. A repeat with one changes nothing."""
         self.spoilers: dict[object, Spoiler] = {}
         self.has_any = False
         """Whether the run has written outside at all, also before its reads."""
-        self.has_ended = False
-        self._reads = reads
+        self.reads: Reads | None = reads
+        """`None` once the run has ended. A task that it has started keeps this object, and must not keep its values."""
+        self._keys = keys
         self._servers = servers
         self._is_forbidden = is_forbidden
 
     def note(self, request: Request, servers: Collection[str], is_transaction: bool, token: object) -> None:
         """Takes a write before it is sent, because the function may not await it."""
-        if self.has_ended or not any(server in self._servers for server in servers):
+        reads, key = self.reads, request.headers.get("Idempotency-Key")
+        if not reads or key in self._keys or not any(server in self._servers for server in servers):
             return
         self.has_any = True
-        for name in _written_by(request, self._reads):
-            for failed in self._reads.changed_by([name]).values():
+        for name in _written_by(request, reads):
+            for failed in reads.changed_by([name]).values():
+                self._keys.update([key] if key else [])
                 spoiler = self.spoilers[token] = Spoiler(name, failed, is_transaction)
                 if self._is_forbidden:
-                    self._reads.failure = Outdated(failed)
+                    reads.failure = Outdated(failed)
                     raise Conflict(spoiler.explain())
                 return
 
@@ -77,10 +81,10 @@ def _written_by_item(item: Members, reads: Reads) -> list[Cell]:
     if "key" not in item and "column" not in item:
         return _present(reads, Span.of_row(RowName(item["table"], item["row"])))
     cell = cell_of(item["key"]) if "key" in item else Cell(item["table"], item["row"], item["column"])
-    if kind == "delete":
-        return [cell] if reads.cells.get(cell) else []
+    if not (entry := reads.cells.get(cell)) and kind == "delete":
+        return []
     # A batch succeeds as a whole even if such a condition fails.
-    return [] if item.get("if_version") == 0 and reads.cells.get(cell) else [cell]
+    return [cell] if item.get("if_version") in (None, entry.version if entry else 0) else []
 
 
 def _written_by(request: Request, reads: Reads) -> list[Cell]:
@@ -98,8 +102,8 @@ def _written_by(request: Request, reads: Reads) -> list[Cell]:
     else:
         named = {"key": "/".join(names)} if route == "kv" else dict(zip(Cell._fields, names, strict=False))
         if route == "data" and len(names) == 2 and request.body:
-            columns = json.loads(request.body)
-            items = [{**named, "column": name, "op": "put" if columns[name] else "delete"} for name in columns]
+            columns = json.loads(request.body).items()
+            items = [{**named, "column": name, "op": "delete" if value is None else "put"} for name, value in columns]
         else:
             kind = query.get("op", "touch") if request.method == "PATCH" else request.method.lower()
             items = [{**named, "op": kind}]

@@ -4,9 +4,9 @@
 //! `tx.add`. Each run charges the account and then fails to commit, so running it until the timeout would
 //! charge hundreds of times.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use http::Method;
+use http::{HeaderValue, Method};
 use percent_encoding::percent_decode_str;
 use quoring_api::command::{KV_COLUMN, KV_TABLE, Version};
 use serde::{Deserialize, de::IgnoredAny};
@@ -18,6 +18,7 @@ use super::{
 use crate::{
     Key, Request,
     listing::{RangeJson, RowName},
+    message::IDEMPOTENCY_KEY,
 };
 
 pub(super) const MAX_SPOILED_RUNS: u32 = 3;
@@ -36,6 +37,8 @@ pub(super) struct OutsideWrites {
     pub(super) has_any: bool,
     /// Whether a write that would spoil the run is refused.
     pub(super) is_forbidden: bool,
+    /// The idempotency keys of the call's spoilers so far. A repeat with one changes nothing.
+    pub(super) keys: BTreeSet<HeaderValue>,
     spoilers: BTreeMap<u64, Spoiler>,
     last_number: u64,
 }
@@ -43,8 +46,13 @@ pub(super) struct OutsideWrites {
 impl OutsideWrites {
     /// Returns a number for a write that spoils the run.
     pub(super) fn note(&mut self, request: &Request, reads: &Reads, is_transaction: bool) -> Option<u64> {
+        let key = request.headers.get(IDEMPOTENCY_KEY);
+        if key.is_some_and(|key| self.keys.contains(key)) {
+            return None;
+        }
         self.has_any = true;
         let written = written_by(request, reads)?.into_iter().find(|cell| reads.version(cell).is_some())?;
+        self.keys.extend(key.cloned());
         self.last_number += 1;
         self.spoilers.insert(self.last_number, Spoiler { written, is_transaction });
         Some(self.last_number)
@@ -105,11 +113,10 @@ impl Item {
             (None, Some(column)) => CellName::of(Key::cell(&table, &row, column)),
             (None, None) => return present(reads, &Span::of_row(&RowName { table, row })),
         };
-        let changes = match reads.present.contains_key(&cell) {
-            // A batch succeeds as a whole even if such a condition fails.
-            true => self.if_version != Some(0),
-            false => !self.op.eq_ignore_ascii_case("delete"),
-        };
+        let seen = reads.version(&cell).unwrap_or(0);
+        // A batch succeeds as a whole even if such a condition fails.
+        let changes = self.if_version.is_none_or(|version| version == seen)
+            && (seen != 0 || !self.op.eq_ignore_ascii_case("delete"));
         Vec::from_iter(changes.then_some(cell))
     }
 }
@@ -173,6 +180,15 @@ fn written_by(request: &Request, reads: &Reads) -> Option<Vec<CellName>> {
 mod tests {
     use super::*;
     use crate::BatchReply;
+
+    #[test]
+    fn a_repeat_with_an_idempotency_key_spoils_nothing() {
+        let (mut reads, mut outside) = (Reads::default(), OutsideWrites::default());
+        assert!(reads.note(CellName::of(Key::Flat("a")), None).is_ok());
+        let mut request = Request::new(Method::PUT, "/kv/a".parse().unwrap());
+        request.headers.insert(IDEMPOTENCY_KEY, HeaderValue::from_static("order"));
+        assert_eq!([(); 2].map(|()| outside.note(&request, &reads, false).is_some()), [true, false]);
+    }
 
     #[test]
     fn every_kind_of_write_is_compared_with_the_reads() {

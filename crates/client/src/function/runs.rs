@@ -4,6 +4,7 @@
 //! an error, a panic or a refused request, reaches the caller only after one transaction has confirmed them.
 
 use std::{
+    collections::BTreeSet,
     future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     pin::pin,
@@ -90,6 +91,7 @@ impl Client {
         client.scope = Some(Arc::clone(&own));
         let mut rivalry = Rivalry::new(&self.lines, &call);
         let (mut source, mut has_writes, mut spoiled_runs) = (Source::default(), false, 0);
+        let mut keys = BTreeSet::new();
         loop {
             rivalry.begin_run();
             if rivalry.conflicts > 0 {
@@ -100,7 +102,7 @@ impl Client {
                 source = fetched?;
             }
             let mut run = Run { source, ..Run::default() };
-            run.outside.is_forbidden = spoiled_runs == MAX_SPOILED_RUNS;
+            (run.outside.keys, run.outside.is_forbidden) = (keys, spoiled_runs == MAX_SPOILED_RUNS);
             let tx = Ending(Tx::begin(client.clone(), run));
             let mut scope = Scope { is_transaction: false, ..Scope::clone(&own) };
             scope.runs.push(Arc::new(tx.0.clone()));
@@ -141,6 +143,7 @@ impl Client {
                     return Err(Error::spoiled(self.server(), run.outside.explain()).into());
                 }
             }
+            keys = run.outside.keys;
             // A write through the client would outdate what was fetched before the run, and fail each commit.
             source = if has_writes && run.outside.has_any { Source::default() } else { run.source };
             if !Box::pin(rivalry.after_conflict(run.reads, run.writes)).await {
