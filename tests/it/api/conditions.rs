@@ -163,6 +163,6 @@ async fn a_condition_or_ttl_in_a_parameter_that_has_no_effect_is_refused() {
     refused(node.delete("/data/kv/mistaken?if_version=1"), "POST /batch").await;
     assert_eq!(node.get("/kv/mistaken?cas=0&TTL=1").await.says("old").version(), version);
 
-    node.put("/kv/mistaken?_=1&version=2&case=3&throttle=4&x=cas&iframe", "new").await.is(200);
+    node.put("/kv/mistaken?_=1&v=2&case=3&throttle=4&x=cas&iframe", "new").await.is(200);
     node.delete("/kv/mistaken?ttl=1s").await.is(200);
 }

@@ -243,14 +243,14 @@ async fn the_lines_of_the_guide_and_the_advice_for_an_archive_work_when_pasted()
         fs::write(dir.join(format!("{name}.json")), export.to_string()).unwrap();
     }
     for line in
-        include_str!("../../../docs/guide/import-export.md").lines().filter(|line| line.starts_with("jq "))
+        include_str!("../../../docs/guide/import-export.md").lines().filter(|line| line.contains("jq '"))
     {
         paste(&format!("{line} --server {server}")).await;
     }
     let line =
         include_str!("../../../docs/guide/import-export.md").lines().find(|it| it.contains("wrangler.json"));
     for got in [
-        r#"{"remote":"f","none":null}"#,
+        r#"{"none":null} {"remote":"f"}"#,
         "{\"local\":{\"value\":\"g\"},\"none\":{\"value\":null}}\nSuccess!\n",
     ] {
         fs::write(dir.join("wrangler.json"), got).unwrap();
