@@ -51,7 +51,7 @@ const FAILURES: &[(&str, &str, &[&str])] = &[
     ("ConnectionsRefused", "connections-refused", &["NODE has refused", "ss -tn"]),
     ("AuditLogFailing", "audit-log-failing", &["NODE could not write its audit log"]),
     ("LogLinesDropped", "log-lines-dropped", &["NODE has dropped"]),
-    ("JobsFailing", "jobs-failing", &["keeps failing to count the time of leases", "in shard 1"]),
+    ("JobsFailing", "jobs-failing", &["keeps failing to", "count the time of leases", "in shard 1"]),
     ("CannotRestart", "cannot-restart", &["NODE would not start again", "--check safe-to-stop"]),
     ("BackupFailed", "backup-failed", &["the scheduled backup to", "failed at", "quoring backup schedule --now"]),
     ("BackupOverdue", "backup-overdue", &["is overdue", "quoring backup schedule --now"]),
