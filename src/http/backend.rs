@@ -17,9 +17,9 @@ use quoring_api::{
     transaction::Step,
 };
 use quoring_core::{
-    additions::{AddedQuery, AnyQuery, AnyReply, AnyResult},
     auth::TokenId,
     ring::map::IndexedMap,
+    shard::request::{self, Answer, Response},
     shard::{consul, ranges::Extension},
 };
 use tokio::{
@@ -371,34 +371,34 @@ impl Shards for Link {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<(QueryResponse, Option<Covered>), Error> {
-        let query = AnyQuery::Released(query);
+        let query = request::Query::from(query);
         let (response, covered) =
             call!(self, send_query(target, query, consistency) by deadline, or unavailable, branch(Route))?;
-        Ok((response.released()?, covered))
+        Ok((response.plain()?, covered))
     }
 }
 
 impl Participants for Link {
     async fn step(&self, step: Step, deadline: Instant) -> Result<(Reply, Option<Covered>), Error> {
-        txn::released_reply(self.extended_step(step, Extension::default(), deadline).await?)
+        txn::plain_reply(self.send_step(step, Extension::default(), deadline).await?)
     }
 
-    async fn extended_step(
+    async fn send_step(
         &self,
         step: Step,
         extension: Extension,
         deadline: Instant,
-    ) -> Result<(AnyReply, Option<Covered>), Error> {
+    ) -> Result<(Response, Option<Covered>), Error> {
         call!(self, propose_step(step, extension) by deadline, or unknown, branch(Route))
     }
 
-    async fn added_query(
+    async fn send_read(
         &self,
         target: Target<'_>,
-        query: AddedQuery,
+        query: request::Query,
         deadline: Instant,
-    ) -> Result<(AnyResult, Option<Covered>), Error> {
-        let (query, consistency) = (AnyQuery::Added(query), Consistency::Linearizable);
+    ) -> Result<(Answer, Option<Covered>), Error> {
+        let consistency = Consistency::Linearizable;
         let (response, covered) =
             call!(self, send_query(target, query, consistency) by deadline, or unavailable, branch(Route))?;
         Ok((response.result, covered))

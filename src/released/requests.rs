@@ -7,7 +7,6 @@ use quoring_api::{
     error::Error,
     ids::Epoch,
 };
-use quoring_core::additions::AnyQuery;
 use tokio::time::Instant;
 
 use crate::{
@@ -78,10 +77,10 @@ pub async fn query_covered(
     deadline: Instant,
 ) -> Result<(QueryResponse, Covered), Error> {
     let ShardQuery { consistency, key_range, query, confirmation } = request;
-    let query = AnyQuery::Released(query.borrow().clone());
+    let query = &query.borrow().clone().into();
     let request = ShardQuery { consistency, key_range, query, confirmation };
     let (response, covered) = local::answer(host, replica, request, deadline).await?;
-    Ok((response.released()?.without_leases(), covered))
+    Ok((response.plain()?.without_leases(), covered))
 }
 
 pub async fn run<S: Participants>(

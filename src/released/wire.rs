@@ -10,8 +10,9 @@ use tokio::time::Instant;
 
 use crate::{
     cluster::rpc::{
-        encode, malformed,
+        decode, encode,
         shard::{Covered, QueryResponse, ShardQuery, decode_write_reply},
+        take_deadline,
     },
     runtime::{
         clock::{Clock, Moment},
@@ -23,11 +24,10 @@ pub fn encode_query(group: GroupId, deadline: Instant, query: &ShardQuery<&Query
     query.encode(group, deadline)
 }
 
-pub fn decode_query(body: Bytes) -> Result<(GroupId, Instant, ShardQuery<Query>), Error> {
-    let (group, deadline, ShardQuery { consistency, key_range, query, confirmation }) =
-        ShardQuery::decode(body)?;
-    let query = query.into_released().map_err(|_| malformed())?;
-    Ok((group, deadline, ShardQuery { consistency, key_range, query, confirmation }))
+pub fn decode_query(mut body: Bytes) -> Result<(GroupId, Instant, ShardQuery<Query>), Error> {
+    let deadline = take_deadline(&mut body)?;
+    let (group, query) = decode(&body)?;
+    Ok((group, deadline, query))
 }
 
 pub fn encode_response(response: &QueryResponse, clock: &Clock) -> Bytes {
@@ -48,7 +48,7 @@ pub fn decode_covered_response(
     key_range: KeyRange,
 ) -> Result<(QueryResponse, Option<Covered>), Error> {
     let (response, covered) = QueryResponse::decode(bytes, sent_at, key_range)?;
-    Ok((response.released()?.without_leases(), covered))
+    Ok((response.plain()?.without_leases(), covered))
 }
 
 pub fn decode_command_reply(bytes: &[u8]) -> Result<Reply, Error> {

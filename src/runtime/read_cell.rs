@@ -9,12 +9,11 @@ use quoring_api::{
     names::NameItem,
     transaction::StepReply,
 };
-use quoring_core::{
-    additions::{AddedReply, AddedResult, AnyReply, AnyResult},
-    shard::{
-        leases::{set_note, split_note},
-        ranges::Found,
-    },
+use quoring_core::shard::{
+    leases::{set_note, split_note},
+    ranges::Found,
+    reads,
+    request::{Answer, Response},
 };
 
 use super::json_size;
@@ -113,29 +112,29 @@ impl WithoutLeases for Reply {
     }
 }
 
-impl WithoutLeases for AnyReply {
+impl WithoutLeases for Response {
     fn without_leases(mut self) -> Self {
-        if let Self::Added(AddedReply::Step(reply, found)) = &mut self {
+        if let Self::Step(reply, found) = &mut self {
             strip_step(reply);
             strip_ranges(found);
         }
-        if let Self::Released(reply) = self { Self::Released(reply.without_leases()) } else { self }
+        if let Self::Plain(reply) = self { Self::Plain(reply.without_leases()) } else { self }
     }
 }
 
-impl WithoutLeases for AnyResult {
+impl WithoutLeases for Answer {
     fn without_leases(mut self) -> Self {
-        if let Self::Added(AddedResult::Snapshot(Some(read))) = &mut self {
+        if let Self::Snapshot(Some(read)) = &mut self {
             strip_results(&mut read.0.evaluated.results);
             strip_ranges(&mut read.1);
         }
-        if let Self::Added(AddedResult::Read(answer)) = &mut self
-            && let quoring_core::shard::reads::Answer::Read(evaluated, found, _) = &mut **answer
+        if let Self::Read(answer) = &mut self
+            && let reads::Answer::Read(evaluated, found, _) = &mut **answer
         {
             strip_results(&mut evaluated.results);
             strip_ranges(found);
         }
-        if let Self::Released(result) = self { Self::Released(result.without_leases()) } else { self }
+        if let Self::Plain(result) = self { Self::Plain(result.without_leases()) } else { self }
     }
 }
 

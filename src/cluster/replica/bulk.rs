@@ -10,22 +10,17 @@
 use std::{ops::RangeInclusive, time::Duration};
 
 use parking_lot::Mutex;
-use quoring_api::{command::Proposal, error::Error};
+use quoring_api::error::Error;
 use tokio::{
     sync::Notify,
     time::{Instant, sleep_until, timeout_at},
 };
-
-use crate::cluster::rpc::shard::is_command;
 
 /// The weight from which a write is large, bytes.
 pub(super) const BULK_FROM_BYTES: usize = 64 << 10;
 
 /// An operation takes about as much CPU time as this many bytes of a value.
 const OPERATION_WEIGHT_BYTES: usize = 1 << 10;
-
-/// A shorter command has too few operations to matter, and is not decoded for its weight.
-const WEIGHED_FROM_BYTES: usize = 1 << 10;
 
 /// The range of a window, and its first size. A larger write enters alone.
 const BULK_WINDOW_BYTES: RangeInclusive<usize> = 1 << 20..=32 << 20;
@@ -40,16 +35,9 @@ const BULK_TIME_DIVISOR: u32 = 3;
 /// The rate of a node's large writes at the least debt of compactions, and at the most, bytes per second.
 const INDEBTED_RATES: [f64; 2] = [128e6, 1e6];
 
-/// Returns the size of an encoded proposal, and more for each operation of a command after the first.
-pub(super) fn weight(proposal: &[u8]) -> usize {
-    let mut operations = 0;
-    if proposal.len() >= WEIGHED_FROM_BYTES
-        && is_command(proposal)
-        && let Ok(Proposal::<&str, &[u8]>::Command(command)) = postcard::from_bytes(proposal)
-    {
-        operations = command.writes.iter().map(|write| write.ops.len()).sum();
-    }
-    proposal.len() + usize::saturating_sub(operations, 1) * OPERATION_WEIGHT_BYTES
+/// Returns the bytes of a request, and more for each operation after the first.
+pub(super) fn weight(bytes: usize, operations: usize) -> usize {
+    bytes + operations.saturating_sub(1) * OPERATION_WEIGHT_BYTES
 }
 
 /// When a node in debt admits its next large write.
@@ -150,14 +138,18 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use crate::cluster::rpc::encode;
+    use crate::cluster::replica::gate;
 
     fn puts(rows: usize, columns: usize, bytes: usize) -> usize {
         let value = Value { bytes: vec![0; bytes].into(), content_type: None, ttl_ms: None };
         let action = Action::Put { column: "c".into(), value };
         let op = RowOp { table: "t".into(), action, condition: Condition::Always };
         let write = Write { row: "data/1/000000001".into(), ops: vec![op; columns] };
-        weight(&encode(&<Proposal>::Command(Command { writes: vec![write; rows], idempotency_key: None })))
+        let bytes = quoring_api::command::encode_command(&Command {
+            writes: vec![write; rows],
+            idempotency_key: None,
+        });
+        weight(bytes.len(), gate::decode(&bytes).unwrap().facts(Default::default()).operations)
     }
 
     #[test]

@@ -12,8 +12,8 @@ use quoring_api::{
     ids::{Epoch, GroupId, NodeId},
 };
 use quoring_core::{
-    additions::{self, AnyCommand},
     config::WithOptions,
+    coordinator::logged::{AnyCommand, apply_logged},
     coordinator::{recovery::steps::Force, state::State},
     ring::map::ClusterMap,
 };
@@ -85,7 +85,7 @@ impl<G: Deref<Target = Group>> CoordinatorReplica<G> {
             let commands = commands.iter().map(|command| format::decode_plain(command));
             decoded.push((index, at, commands.collect::<Result<_, _>>()?));
         }
-        let apply = |state: &mut State, command: &_, at| drop(additions::apply_logged(state, command, at));
+        let apply = |state: &mut State, command: &_, at| drop(apply_logged(state, command, at));
         let find = move || state.first_forked_entry(decoded, own_from, surveyed.map(|_| &known), apply);
         Ok(spawn_blocking(find).await?)
     }
@@ -149,7 +149,7 @@ impl Machine for CoordinatorMachine {
         let mut state = self.0.state.write();
         for command in &commands {
             let command: WithOptions<AnyCommand> = decode(command)?;
-            let (reply, changed) = additions::apply_logged(&mut state, &command, stamp.at);
+            let (reply, changed) = apply_logged(&mut state, &command, stamp.at);
             // Under a newer version, the commands that follow may mean something else.
             state.map().map_or(Ok(()), |map| format::SUPPORTED.check(map.settings.version)).map_err(fatal)?;
             for record in changed.iter() {

@@ -1,14 +1,10 @@
 //! Evaluates a query on a replica's state: on the calling thread if it is short, and otherwise on another.
 
-use quoring_api::{
-    command::{Query, Timestamp},
-    error::Error,
-    ids::KeyRange,
-    names::Detail,
-};
-use quoring_core::{
-    additions::{self, AnyQuery, AnyReading, Extended::Released, facts},
-    shard::{etcd, view::View},
+use quoring_api::{command::Timestamp, error::Error, ids::KeyRange};
+use quoring_core::shard::{
+    etcd,
+    request::{Answered, Query},
+    view::View,
 };
 use tokio::{sync::OwnedSemaphorePermit, task::yield_now, time::Instant};
 
@@ -34,13 +30,13 @@ const READ_WORK_FACTOR: u32 = 3;
 pub(super) async fn run_query(
     host: &Host,
     group: &ShardReplica,
-    key_range: KeyRange,
-    query: &AnyQuery,
+    (query, key_range): (&Query, KeyRange),
+    is_long: bool,
     now: Timestamp,
     deadline: Instant,
-) -> Result<Option<AnyReading>, Error> {
+) -> Result<Option<Answered>, Error> {
     trace::enter(Phase::Read);
-    if let Some(reading) = facts::reading_without_state(query) {
+    if let Some(reading) = query.answer_without_state() {
         return Ok(Some(reading));
     }
     if let Some(view) = list_views::view_of(host, group, query)? {
@@ -49,10 +45,6 @@ pub(super) async fn run_query(
         return run_blocking(host.scan_permit(deadline), read).await;
     }
     // Most queries are a few lookups in memory: handing them to another thread would cost more than that.
-    let is_long = match query {
-        Released(Query::Names(scan)) => scan.detail == Detail::Count || scan.part.is_some(),
-        query => matches!(query, Released(Query::Tables { .. } | Query::Scan(_) | Query::Usage { .. })),
-    };
     if !is_long && let Some(evaluation) = run_briefly(host, group, key_range, query, now, deadline).await? {
         return Ok(evaluation);
     }
@@ -72,11 +64,11 @@ pub(super) async fn run_query(
 pub(super) async fn run_in_turn<'g>(
     host: &Host,
     group: &'g ShardReplica,
-    (query, key_range): (&AnyQuery, KeyRange),
+    (query, key_range): (&Query, KeyRange),
     (read, mut turn): (&etcd::Read, Turn<'g>),
     deadline: Instant,
-) -> Result<Option<AnyReading>, Error> {
-    let (turns, now) = (&group.holds().turns, Timestamp(0));
+) -> Result<Option<Answered>, Error> {
+    let (turns, now) = (group.turns(), Timestamp(0));
     if !read.question.is_long() {
         if let Some(claim) = costs::of_attempt(&read.question).filter(|_| turns.has_scans(&read.keyspace)) {
             drop(turn);
@@ -107,10 +99,10 @@ async fn run_briefly(
     host: &Host,
     group: &ShardReplica,
     key_range: KeyRange,
-    query: &AnyQuery,
+    query: &Query,
     now: Timestamp,
     deadline: Instant,
-) -> Result<Option<Option<AnyReading>>, Error> {
+) -> Result<Option<Option<Answered>>, Error> {
     let mut needs_disk = false;
     let inline = disk_waits::watch(|uses_files| {
         needs_disk = !uses_files;
@@ -144,10 +136,10 @@ async fn run_blocking<T: Send + 'static>(
 fn run_inline(
     group: &ShardReplica,
     key_range: KeyRange,
-    query: &AnyQuery,
+    query: &Query,
     now: Timestamp,
     uses_files: bool,
-) -> Result<Option<Option<AnyReading>>, Error> {
+) -> Result<Option<Option<Answered>>, Error> {
     let view =
         if uses_files { ShardView::bounded(group.reader()) } else { ShardView::cached(group.reader()) };
     let view = view.map_err(unavailable)?;
@@ -159,8 +151,8 @@ fn run_on_view(
     view: &impl View,
     group: &ShardReplica,
     key_range: KeyRange,
-    query: &AnyQuery,
+    query: &Query,
     now: Timestamp,
-) -> Result<Option<AnyReading>, Error> {
-    additions::read(view, group.any_shard(), key_range, query, now).map_err(unavailable)
+) -> Result<Option<Answered>, Error> {
+    query.answer(view, group.any_shard(), key_range, now).map_err(unavailable)
 }

@@ -21,7 +21,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{journal::Journal, locks::Locks, prelude::Prelude, signals::Signals, turns::Turns};
+use super::{journal::Journal, locks::Locks, prelude::Prelude, signals::Signals};
 use crate::runtime::{
     metrics::HELD_ANSWER_SECONDS,
     trace::{self, Phase},
@@ -33,7 +33,8 @@ pub const MAX_HOLD_TIME: Duration = Duration::from_secs(1);
 /// Maximum number of holds of one shard.
 const MAX_HOLDS: usize = 8;
 
-/// The holds of one replica.
+/// The holds of one replica, and all else that its state machine tells it. A released constructor passes only
+/// this value to both.
 #[derive(Default)]
 pub struct Holds {
     /// Whether `holds` has any. A request usually reads no more than this.
@@ -44,7 +45,6 @@ pub struct Holds {
     /// The open transactions, which keep back answers, too.
     pub(super) locks: Locks,
     pub(super) journal: Journal,
-    pub(super) turns: Turns,
     /// What ends the wait of a query for changes.
     pub(super) signals: Signals,
     /// The commands that go before those of any request.

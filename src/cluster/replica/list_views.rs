@@ -4,12 +4,10 @@
 //! the view. A later page that does not find it fails, and never shows another state.
 
 use quoring_api::error::Error;
-use quoring_core::{
-    additions::{AddedQuery, AnyQuery},
-    shard::{
-        consul::{Part, Question, Read},
-        etcd,
-    },
+use quoring_core::shard::{
+    consul::{Part, Question, Read},
+    etcd,
+    request::Query,
 };
 
 use super::{
@@ -22,21 +20,15 @@ use crate::cluster::consensus::host::Host;
 const MAX_LIST_VIEWS: usize = 256;
 
 /// Returns the view of a query that reads a page.
-pub(super) fn view_of(
-    host: &Host,
-    group: &ShardReplica,
-    query: &AnyQuery,
-) -> Result<Option<ShardView>, Error> {
+pub(super) fn view_of(host: &Host, group: &ShardReplica, query: &Query) -> Result<Option<ShardView>, Error> {
     let (id, may_begin) = match query {
-        AnyQuery::Added(AddedQuery::Consul(Read { question: Question::List(_, part), .. })) => match part {
+        Query::Consul(Read { question: Question::List(_, part), .. }) => match part {
             Part::Index(id, from) => (id, from.is_empty()),
             Part::Items(id, _) => (id, false),
             _ => return Ok(None),
         },
         // Its parts name their revision, so any later view will do.
-        AnyQuery::Added(AddedQuery::Etcd(etcd::Read { question: etcd::Question::Export(id, _), .. })) => {
-            (id, true)
-        }
+        Query::Etcd(etcd::Read { question: etcd::Question::Export(id, _), .. }) => (id, true),
         _ => return Ok(None),
     };
     let views = &LocalShards::of(host).list_views;
@@ -47,6 +39,6 @@ pub(super) fn view_of(
     let lost = || Error::Refused("the list has lost its view, as after a change of leader; ask again".into());
     let mut view = ShardView::over(views.get(group.id(), *id).ok_or_else(lost)?);
     // An export would fill the whole cache with blocks that nobody reads again.
-    view.fills_cache = !matches!(query, AnyQuery::Added(AddedQuery::Etcd(_)));
+    view.fills_cache = !matches!(query, Query::Etcd(_));
     Ok(Some(view))
 }

@@ -16,16 +16,14 @@ use std::{
 
 use bytes::Bytes;
 use quoring_api::{
-    command::{Query, QueryResult},
+    command::QueryResult,
     error::Error,
     names::{Detail, NameItem},
 };
-use quoring_core::{
-    additions::{AnyQuery, AnyReading, AnyResult},
-    shard::{
-        SCAN_MAX_CELLS,
-        view::{Fatal, View, Visit},
-    },
+use quoring_core::shard::{
+    SCAN_MAX_CELLS,
+    request::{Answer, Answered, Query},
+    view::{Fatal, View, Visit},
 };
 
 use super::view::ShardView;
@@ -45,8 +43,7 @@ pub(super) struct Metering {
 
 impl Metering {
     /// Returns `None` for a query that returns no whole row.
-    pub(super) fn of(query: &AnyQuery) -> Option<Self> {
-        let AnyQuery::Released(query) = query else { return None };
+    pub(super) fn of(query: &Query) -> Option<Self> {
         match query {
             Query::Row { .. } => Some(Self { counts_contents: true, free_bytes: 0 }),
             Query::Names(scan) if scan.detail == Detail::Count => None,
@@ -75,11 +72,11 @@ impl MeteredView {
 
     /// Returns a reading of this view, whose row holds the memory from now on. A scan that has ended for lack
     /// of memory has seen only a part of the row, so its reading is refused.
-    pub(super) fn finish(self, mut reading: Option<AnyReading>) -> Result<Option<AnyReading>, Error> {
+    pub(super) fn finish(self, mut reading: Option<Answered>) -> Result<Option<Answered>, Error> {
         if let Some(refusal) = self.refusal.into_inner() {
             return Err(refusal);
         }
-        if let Some(AnyReading { result: AnyResult::Released(result), .. }) = &mut reading
+        if let Some(Answered { answer: Answer::Plain(result), .. }) = &mut reading
             && self.memory.borrow().bytes() > 0
             && let Some(value) = value_of_widest_row(result)
         {

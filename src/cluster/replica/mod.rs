@@ -4,6 +4,7 @@
 //! [`Group`], which has what all groups can do. The machines only connect the pure ones of `quoring_core` to
 //! the store.
 
+mod admission;
 mod bulk;
 mod codec;
 pub(crate) mod coordinator;
@@ -21,6 +22,7 @@ pub(crate) mod news;
 mod pages;
 pub mod pins;
 pub(crate) mod prelude;
+mod queries;
 pub mod recovery;
 mod sampler;
 pub(crate) mod shard;

@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use super::{
-    local::WAIT_CHECK_INTERVAL,
+    queries::WAIT_CHECK_INTERVAL,
     shard::{LocalShards, ShardReplica},
     signals::Alarm,
 };

@@ -9,12 +9,12 @@
 //! names below `jobs/9`, which suffices. With a limit of three, A is asked again from `jobs/9` on, and waits.
 
 use quoring_api::{
-    command::{Query, QueryResult},
+    command::QueryResult,
     error::Error,
     ids::Epoch,
-    names::{Detail, NamePage, NameRange, NameScan},
+    names::{NamePage, NameRange, NameScan},
 };
-use quoring_core::additions::{AnyReading, Extended::Released};
+use quoring_core::shard::request::{Answer, Answered, Query};
 use tokio::time::{Instant, timeout_at};
 
 use super::{locks::Pending, shard::ShardReplica, waiting};
@@ -22,30 +22,22 @@ use super::{locks::Pending, shard::ShardReplica, waiting};
 /// A page with a higher limit costs more than a wait for the intents that are not stuck, so it waits first.
 const MAX_TENTATIVE_ROWS: u32 = 128;
 
-/// Returns the limit of a query that reads a page.
-pub(super) fn limit_of(query: &Query) -> Option<u32> {
-    match query {
-        Query::Names(scan) if scan.detail != Detail::Count => Some(scan.limit),
-        Query::Scan(scan) => Some(scan.limit),
-        _ => None,
-    }
-}
-
 /// Returns a page that none of the intents can change. Call it after the read barrier.
-pub(super) async fn read<F: Future<Output = Result<AnyReading, Error>>>(
+pub(super) async fn read<F: Future<Output = Result<Answered, Error>>>(
     replica: (&ShardReplica, Epoch),
     query: &Query,
+    limit: u32,
     deadline: Instant,
     read: impl Fn() -> F,
-) -> Result<AnyReading, Error> {
+) -> Result<Answered, Error> {
     let mut pending = replica.0.locks().before_page(query);
-    if limit_of(query) > Some(MAX_TENTATIVE_ROWS) {
+    if limit > MAX_TENTATIVE_ROWS {
         until_stuck(replica, &pending.iter().collect::<Vec<_>>(), deadline).await?;
     }
     loop {
         pending.retain(Pending::is_held);
         let mut reading = read().await?;
-        let Released(result) = &mut reading.result else { return Ok(reading) };
+        let Answer::Plain(result) = &mut reading.answer else { return Ok(reading) };
         let mut within: Vec<_> = pending.iter().filter(|intent| covers(query, result, intent)).collect();
         if within.is_empty() {
             return Ok(reading);
@@ -109,7 +101,7 @@ fn end_before(scan: &NameScan, page: &mut NamePage, row: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quoring_api::names::{Fold, NameItem};
+    use quoring_api::names::{Detail, Fold, NameItem};
 
     use super::*;
 

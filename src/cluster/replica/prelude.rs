@@ -36,21 +36,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quoring_api::{
-    command::{Command, Proposal, Timestamp},
-    format::ClusterVersion,
-    transaction::Step,
-};
+use quoring_api::{command::Timestamp, format::ClusterVersion};
 use quoring_core::{
-    additions::{
-        AddedProposal, AnyProposal,
-        Extended::{Added, Released},
-        facts,
-    },
     coordinator::clock_skew::MAX_CLOCK_SKEW_MS,
     shard::{
         AnyShard, births,
-        leases::{MAX_DRIFT_MS, MIN_OUTAGE_MS, Pause, REFUND_US_PER_TIMER, Resume, timers::grants_lease},
+        leases::{MAX_DRIFT_MS, MIN_OUTAGE_MS, Pause, REFUND_US_PER_TIMER, Resume},
+        request::{Borrowed, Request},
         revision, time,
         view::{Fatal, View},
     },
@@ -58,8 +50,7 @@ use quoring_core::{
 use raft_store::random;
 use tokio::time::Instant;
 
-use super::{codec::encode, signals::WrittenTimers};
-use crate::cluster::rpc::shard::Borrowed;
+use super::signals::WrittenTimers;
 
 /// A leader that has not committed for this long has an outage.
 const MIN_OUTAGE: Duration = Duration::from_millis(MIN_OUTAGE_MS);
@@ -206,7 +197,7 @@ impl Prelude {
     pub(super) fn reload(&self, view: &impl View, shard: AnyShard) -> Result<(), Fatal> {
         let (is_revised, last_time) = (revision::is_on(view, shard)?, time::last_time(view, shard)?);
         let keeps_births = births::are_kept(view, shard)?;
-        let has_exact_imports = facts::has_exact_imports(view, shard)?;
+        let has_exact_imports = revision::has_exact_imports(view, shard)?;
         let mut known = self.0.lock();
         (known.is_revised, known.keeps_births) = (is_revised, keeps_births);
         known.has_exact_imports = has_exact_imports;
@@ -236,12 +227,12 @@ impl Prelude {
     }
 
     /// Notes a command that this replica is about to apply.
-    pub(super) fn note_applied(&self, command: &AddedProposal) {
+    pub(super) fn note_applied(&self, command: &Borrowed<'_>) {
         match command {
-            AddedProposal::Revise => self.0.lock().is_revised = true,
-            AddedProposal::KeepBirths { .. } => self.0.lock().keeps_births = true,
-            AddedProposal::ExactImports => self.0.lock().has_exact_imports = true,
-            AddedProposal::Pause(pause) | AddedProposal::Resume(Resume { pause, .. }) => {
+            Request::Revise => self.0.lock().is_revised = true,
+            Request::KeepBirths { .. } => self.0.lock().keeps_births = true,
+            Request::ExactImports => self.0.lock().has_exact_imports = true,
+            Request::Pause(pause) | Request::Resume(Resume { pause, .. }) => {
                 if let Some(leader) = &mut self.0.lock().leadership {
                     leader.owed.take_if(|owed| owed.pause.id == pause.id);
                     leader.is_refunding |= Instant::now() < leader.vouched_until;
@@ -284,11 +275,11 @@ impl Prelude {
             return Vec::new();
         }
         let (mut known, now) = (self.0.lock(), Instant::now());
-        let revise = (!known.is_revised).then_some(AddedProposal::Revise);
+        let revise = (!known.is_revised).then_some(Request::Revise);
         let births = (!known.keeps_births && active >= ClusterVersion::BIRTHS)
-            .then_some(AddedProposal::KeepBirths { floor: None, limits: None });
+            .then_some(Request::KeepBirths { floor: None, limits: None });
         let exact = (!known.has_exact_imports && active >= ClusterVersion::EXACT_IMPORTS)
-            .then_some(AddedProposal::ExactImports);
+            .then_some(Request::ExactImports);
         let gained_ms = known.take_gain_ms(at, now);
         let leader = known.lead(term, now);
         // No tolerated clock gains more, but the monotonic clock stands still while a machine sleeps.
@@ -296,16 +287,12 @@ impl Prelude {
         leader.owe(unserved_ms, gained_ms.min(MAX_UNPROVEN_MS));
         (leader.is_proposed, leader.tick_at) = (true, now + TICK_INTERVAL);
         let refund = if active >= ClusterVersion::SERVED_TIME {
-            leader.owed.map(AddedProposal::Resume)
+            leader.owed.map(Request::Resume)
         } else {
             leader.unrefunded_at = leader.unrefunded_at.filter(|_| leader.owed.is_none()).or(Some(at));
-            leader.owed.map(|owed| AddedProposal::Pause(owed.pause))
+            leader.owed.map(|owed| Request::Pause(owed.pause))
         };
-        [revise, births, exact, refund]
-            .into_iter()
-            .flatten()
-            .map(|command| encode(&<AnyProposal>::Added(command)))
-            .collect()
+        [revise, births, exact, refund].into_iter().flatten().map(|command| command.encode()).collect()
     }
 
     /// Returns whether a leader that has applied all entries of earlier terms has to commit an empty entry.
@@ -388,18 +375,6 @@ impl Prelude {
     }
 }
 
-/// Returns whether a proposal makes a lease or a session.
-pub(super) fn starts_timer(proposal: &Borrowed<'_>) -> bool {
-    match proposal {
-        Borrowed::ExtendedStep(step, _) | Borrowed::Other(Released(Proposal::Step(step))) => {
-            matches!(step, Step::Prepare { writes, .. } | Step::Commit { writes, .. } if grants_lease(writes))
-        }
-        Borrowed::Other(Released(Proposal::Command(Command { writes, .. }))) => grants_lease(writes),
-        Borrowed::Other(Released(_)) => false,
-        Borrowed::Other(Added(proposal)) => facts::starts_timer(proposal),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::time::advance;
@@ -414,7 +389,7 @@ mod tests {
     /// Applies an entry, and returns its unserved and its unproven milliseconds.
     fn apply(prelude: &Prelude, resume: Option<Resume>) -> Option<(u64, u64)> {
         prelude.note_commit();
-        resume.inspect(|resume| prelude.note_applied(&AddedProposal::Resume(*resume)));
+        resume.inspect(|resume| prelude.note_applied(&Request::Resume(*resume)));
         prelude.note_written(WrittenTimers::default());
         resume.map(|resume| (resume.unserved_ms, resume.pause.unproven_ms))
     }
@@ -426,16 +401,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_switch_to_exact_imports_precedes_the_first_refund_of_its_version() {
         let prelude = Prelude::default();
-        let switch = encode(&<AnyProposal>::Added(AddedProposal::ExactImports));
+        let switch = Request::ExactImports.encode();
         let commands = |active| prelude.commands(active, 1, Timestamp(0));
         assert!(!commands(ClusterVersion::BIRTHS).contains(&switch));
         for _unapplied in 0..2 {
             let mut commands = commands(ClusterVersion::EXACT_IMPORTS);
             let refund = prelude.0.lock().leadership.as_ref().unwrap().owed.unwrap();
-            assert_eq!(commands.pop(), Some(encode(&<AnyProposal>::Added(AddedProposal::Resume(refund)))));
+            assert_eq!(commands.pop(), Some(Request::Resume(refund).encode()));
             assert!(commands.contains(&switch));
         }
-        prelude.note_applied(&AddedProposal::ExactImports);
+        prelude.note_applied(&Request::ExactImports);
         assert!(!commands(ClusterVersion::EXACT_IMPORTS).contains(&switch));
     }
 
@@ -476,7 +451,7 @@ mod tests {
             let prelude = Prelude::default();
             let resume = propose(&prelude, 1, 0).unwrap();
             prelude.note_commit();
-            prelude.note_applied(&AddedProposal::Resume(resume));
+            prelude.note_applied(&Request::Resume(resume));
             advance(4 * MIN_OUTAGE).await;
             prelude.note_written(WrittenTimers { count: timers, first_end: None });
             assert_eq!(settle(&prelude, 1, 4_000), owed);

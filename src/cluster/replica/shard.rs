@@ -6,15 +6,17 @@ use bytes::Bytes;
 use metrics::Gauge;
 use parking_lot::Mutex;
 use quoring_api::{
-    command::{Command, Proposal, Reply, Timestamp},
+    command::{Command, Reply, Timestamp},
     error::Error,
     format::ClusterVersion,
-    ids::{GroupId, KeyRange, NodeId, PinId, Position},
+    ids::{Epoch, GroupId, KeyRange, NodeId, PinId, Position},
     partitioner::AnyPartitioner,
 };
 use quoring_core::{
     coordinator::scaling::Span,
-    shard::{self, AnyShard, IdempotencyUsage, SplitPoint, sizes::Lump, time::UNCONFIRMED_MS},
+    shard::{
+        self, AnyShard, IdempotencyUsage, SplitPoint, request::Request, sizes::Lump, time::UNCONFIRMED_MS,
+    },
 };
 use raft_store::{Reader, StoreError};
 use tokio::{sync::Notify, time::Instant};
@@ -26,11 +28,11 @@ use super::{
     holds::Holds,
     locks::Locks,
     pins::{Pin, Pins},
-    prelude::starts_timer,
     sampler::Sampler,
     shard_machine::ShardMachine,
     signals::Signals,
     sizes::{Age, Profiles, Size, Sizes},
+    turns::Turns,
     view::ShardView,
     watched_tables::WatchedTables,
 };
@@ -126,6 +128,7 @@ pub(crate) struct ShardPart {
     pub(crate) holds: Arc<Holds>,
     watched_tables: WatchedTables,
     sampler: Sampler,
+    turns: Turns,
     bulk_window: Window,
     bulk_pace: Arc<NodePace>,
 }
@@ -146,6 +149,7 @@ impl ShardPart {
             holds,
             watched_tables,
             sampler,
+            turns: Turns::default(),
             bulk_window,
             bulk_pace,
         }
@@ -154,7 +158,9 @@ impl ShardPart {
 
 impl Rules for ShardPart {
     fn admit(&self, proposal: &[u8], active: ClusterVersion) -> Result<(), Error> {
-        if starts_timer(&gate::admit_proposal(proposal, active)?) {
+        let facts = gate::decode(proposal)?.facts(self.shard.partitioner);
+        gate::admit_request(&facts, active)?;
+        if facts.starts_timer {
             self.holds.prelude.expect_timer();
         }
         Ok(())
@@ -258,6 +264,18 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
         shard::key_range(&view, self.any_shard()).map_err(unavailable)
     }
 
+    /// Fails unless this replica leads, and its shard serves.
+    pub(super) fn check_serves(&self, epoch: Epoch) -> Result<(), Error> {
+        if !self.is_leader() {
+            return Err(Error::NotLeader { leader: self.leader() });
+        }
+        // The log would reject a write, too. But the group may be wiped first, and leave the outcome unknown.
+        if self.holds().frozen().is_some() {
+            return Err(Error::WrongShard { epoch });
+        }
+        Ok(())
+    }
+
     /// Waits until a large write may go on.
     pub(super) async fn admit_bulk(
         &self,
@@ -344,8 +362,9 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
     /// Commits the current time with an entry that does nothing else, so that no later leader judges expiry
     /// by an earlier time.
     pub async fn commit_time(&self, deadline: Instant) -> Result<(), Error> {
-        let nothing = Proposal::Command(Command { writes: Vec::new(), idempotency_key: None });
-        match self.propose_internal(&nothing, deadline).await {
+        let nothing =
+            Request::Command { command: Command { writes: Vec::new(), idempotency_key: None }, birth: None };
+        match self.propose(nothing.encode(), deadline).await {
             Ok(_) => Ok(()),
             // The caller is a read: it changes nothing, so its outcome is never unknown.
             Err(Error::Unknown(why)) => Err(Error::Unavailable(why)),
@@ -355,12 +374,12 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
 
     /// At the leader: reclaims some of the space of expired data, and commits the time.
     pub async fn maintain(&self, deadline: Instant) -> Result<(), Error> {
-        self.propose_internal(&Proposal::Maintenance, deadline).await.map(drop)
+        self.propose(Request::Maintenance.encode(), deadline).await.map(drop)
     }
 
     /// At the leader: has every replica pin its state at a new entry. Returns the pin of this one.
     pub async fn pin(&self, id: PinId, deadline: Instant) -> Result<Pin, Error> {
-        self.propose_internal(&Proposal::Pin(id), deadline).await?;
+        self.propose(Request::Pin(id).encode(), deadline).await?;
         self.part().pins.get(self.id(), id).ok_or_else(|| unavailable("the pinned state was released"))
     }
 
@@ -409,6 +428,10 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
         &self.part().watched_tables
     }
 
+    pub(super) fn turns(&self) -> &Turns {
+        &self.part().turns
+    }
+
     pub(super) fn sampler(&self) -> &Sampler {
         &self.part().sampler
     }
@@ -422,14 +445,9 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
         joined.await.map_err(unavailable)?.map_err(unavailable)
     }
 
-    async fn propose_internal(&self, proposal: &Proposal, deadline: Instant) -> Result<Bytes, Error> {
-        let command = postcard::to_stdvec(proposal).expect("plain data serializes and memory does not fail");
-        self.propose(command.into(), deadline).await
-    }
-
     /// At the leader: sets the shard's time back to that of the clocks. Returns by how many milliseconds.
     pub async fn reset_time(&self, deadline: Instant) -> Result<u64, Error> {
-        let reply = self.propose_internal(&Proposal::ResetTime, deadline).await?;
+        let reply = self.propose(Request::ResetTime.encode(), deadline).await?;
         match postcard::from_bytes(&reply) {
             Ok(Reply::TimeReset(back_ms)) => Ok(back_ms),
             other => Err(Error::Unknown(format!("unexpected reply from the shard: {other:?}"))),

@@ -1,26 +1,22 @@
-//! A shard's state machine on top of the store. It decodes an entry, passes each proposal to
-//! [`additions::apply_proposal`], and carries out the effects.
+//! A shard's state machine on top of the store. It decodes an entry, passes each request to
+//! [`Borrowed::apply`], and carries out the effects.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
-use quoring_api::{
-    command::{Proposal, Reply},
-    ids::{GroupId, KeyRange, PinId},
-};
-use quoring_core::{
-    additions::{
-        self, AddedProposal, AddedReply, AnyProposal,
-        Extended::{Added, Released},
-    },
-    shard::{self, AnyShard, Effect, machine::CommandRun, ranges::range_intents, view::Visit},
+use quoring_api::ids::{GroupId, KeyRange, PinId};
+use quoring_core::shard::{
+    self, AnyShard, Effect,
+    machine::CommandRun,
+    ranges::range_intents,
+    request::{Borrowed, is_resume},
+    view::Visit,
 };
 use raft_store::{Fatal, Machine, OwnedKeys, SnapshotSource, Txn, View, types::Replies};
 use tokio::sync::Notify;
 
 use super::{
-    codec::{decode, encode, fatal, undecodable},
-    costs,
+    codec::{fatal, undecodable},
     holds::Holds,
     journal::Changed,
     locks::Locks,
@@ -28,10 +24,7 @@ use super::{
     signals::Noted,
     view::{ShardView, unreadable},
 };
-use crate::cluster::{
-    consensus::entry,
-    rpc::shard::{Borrowed, decode_born, is_added, is_step},
-};
+use crate::cluster::consensus::entry;
 
 pub(crate) struct ShardMachine {
     pub(crate) shard: AnyShard,
@@ -85,11 +78,7 @@ impl Machine for ShardMachine {
         };
         // A refund needs the time of the last entry, so the time resumes only behind it. Otherwise a shard
         // with sessions, but without any TTL, would get nothing back.
-        let is_refund = |command: &Bytes| {
-            is_added(command)
-                && !is_step(command)
-                && matches!(decode(command), Ok(AnyProposal::<&str, &[u8]>::Added(AddedProposal::Resume(_))))
-        };
+        let is_refund = |command: &Bytes| is_resume(command);
         let resumes_at =
             entry::is_resuming(entry).then(|| commands.iter().position(is_refund).map_or(0, |at| at + 1));
         if !want_replies {
@@ -102,24 +91,12 @@ impl Machine for ShardMachine {
             if resumes_at == Some(at) {
                 shard::time::resume(&mut cells, self.shard, stamp).map_err(fatal)?;
             }
-            let (proposal, birth) = decode_born(command).map_err(undecodable)?;
-            if let Borrowed::Other(Added(added)) = &proposal {
-                self.holds.prelude.note_applied(added);
-            }
-            // These change what a read shows, although they need not write its cells.
-            if let Borrowed::Other(Released(
-                Proposal::Split(_) | Proposal::Merge(_) | Proposal::ResetTime | Proposal::Recover { .. },
-            )) = proposal
-            {
+            let request = Borrowed::decode(command).map_err(undecodable)?;
+            self.holds.prelude.note_applied(&request);
+            if request.is_reshaping() {
                 cells.changed = None;
             }
-            let applied = match proposal {
-                Borrowed::ExtendedStep(step, extension) => {
-                    additions::apply_step(&mut run, &mut cells, (step, extension), birth, stamp)
-                }
-                Borrowed::Other(other) => additions::apply_born(&mut run, &mut cells, other, birth, stamp),
-            };
-            let (reply, effects) = applied.map_err(fatal)?;
+            let (response, effects) = request.apply(&mut run, &mut cells, stamp).map_err(fatal)?;
             for effect in effects {
                 match effect {
                     Effect::Fork(fork) => {
@@ -143,16 +120,7 @@ impl Machine for ShardMachine {
                 }
             }
             if want_replies {
-                // The counter follows the reply. A node that does not know of it ignores it.
-                replies.push(match (&reply, run.version()) {
-                    (Added(AddedReply::Etcd(_)), version) => {
-                        encode(&(&reply, version.unwrap_or(0), costs::trailer(run.etcd_cost())))
-                    }
-                    (Released(Reply::Done(_) | Reply::Step(_)) | Added(_), Some(version)) => {
-                        encode(&(&reply, version))
-                    }
-                    _ => encode(&reply),
-                });
+                replies.push(response.encode(run.version(), run.etcd_cost()));
             }
         }
         run.finish(&mut cells);

@@ -9,13 +9,16 @@ use quoring_api::{
     transaction::Step,
 };
 use quoring_core::{
-    additions::{AddedQuery, AnyQuery, AnyReply, AnyResult},
-    shard::ranges::Extension,
+    additions::{AddedQuery, AnyReply, AnyResult},
+    shard::{
+        ranges::Extension,
+        request::{Answer, Query, Response},
+    },
 };
 use tokio::time::Instant;
 
 use super::{
-    across::txn::{Participants, Transactions, released_reply},
+    across::txn::{Participants, Transactions, plain_reply},
     requests::Target,
     state::Router,
     watch::{Feeds, Watchable},
@@ -27,7 +30,7 @@ use crate::{
 
 impl Participants for Router {
     async fn step(&self, step: Step, deadline: Instant) -> Result<(Reply, Option<Covered>), Error> {
-        released_reply(self.extended_step(step, Extension::default(), deadline).await?)
+        plain_reply(self.send_step(step, Extension::default(), deadline).await?)
     }
 
     async fn extended_step(
@@ -36,6 +39,15 @@ impl Participants for Router {
         extension: Extension,
         deadline: Instant,
     ) -> Result<(AnyReply, Option<Covered>), Error> {
+        self.send_step(step, extension, deadline).await.map(|(response, covered)| (response.into(), covered))
+    }
+
+    async fn send_step(
+        &self,
+        step: Step,
+        extension: Extension,
+        deadline: Instant,
+    ) -> Result<(Response, Option<Covered>), Error> {
         let (reply, covered) = self.propose_step(step, extension, deadline).await?;
         Ok((reply.without_leases(), covered))
     }
@@ -46,8 +58,16 @@ impl Participants for Router {
         query: AddedQuery,
         deadline: Instant,
     ) -> Result<(AnyResult, Option<Covered>), Error> {
-        let (response, covered) =
-            self.send_query(target, AnyQuery::Added(query), Consistency::Linearizable, deadline).await?;
+        self.send_read(target, query.into(), deadline).await.map(|(answer, covered)| (answer.into(), covered))
+    }
+
+    async fn send_read(
+        &self,
+        target: Target<'_>,
+        query: Query,
+        deadline: Instant,
+    ) -> Result<(Answer, Option<Covered>), Error> {
+        let (response, covered) = self.send_query(target, query, Consistency::Linearizable, deadline).await?;
         Ok((response.result.without_leases(), covered))
     }
 

@@ -8,16 +8,18 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use quoring_api::{
     changes::Scope,
-    command::{Command, Import, Proposal, Query, Reply, Version, WriteResult},
+    command::{Command, Import, Reply, Version, WriteResult},
     error::{Attempts, Error, Outcome},
-    format::{self, ClusterVersion},
+    format::ClusterVersion,
     ids::{Epoch, GroupId, KeyRange, NodeId},
     transaction::Step,
 };
 use quoring_core::{
-    additions::{self, AddedProposal, AnyProposal, AnyQuery, AnyReply, AnyResult, Extended},
     auth::TokenId,
-    shard::ranges::Extension,
+    shard::{
+        ranges::Extension,
+        request::{Answer, Asker, Query, Request, Response, encode_command},
+    },
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -29,8 +31,8 @@ use crate::{
     cluster::{
         replica::{ShardReplica, gate, local},
         rpc::shard::{
-            Consistency, Covered, QueryResponse, ShardQuery, decode_any_reply, decode_write_reply,
-            encode_born, encode_born_command, encode_write,
+            Consistency, Covered, QueryResponse, ShardQuery, decode_shard_response, decode_write_reply,
+            encode_write,
         },
     },
     runtime::trace::{self, Phase},
@@ -53,7 +55,7 @@ pub(super) enum ShardRequest {
     /// requests that have used the quota up may all be waiting for it. The renewal and the end of a Consul
     /// session take this way too.
     Ending(Bytes),
-    Query(AnyQuery, Consistency),
+    Query(Query, Consistency),
 }
 
 impl ShardRequest {
@@ -63,16 +65,12 @@ impl ShardRequest {
 
     /// Returns whether the request counts against its shard's share. Watchers have bounds of their own.
     fn needs_quota(&self) -> bool {
-        !self.waits()
-            && !matches!(
-                self,
-                ShardRequest::Ending(_) | ShardRequest::Query(Extended::Released(Query::Changes(_)), _)
-            )
+        !self.waits() && !matches!(self, ShardRequest::Ending(_) | ShardRequest::Query(Query::Changes(_), _))
     }
 
     /// Returns whether the request waits at the leader.
     fn waits(&self) -> bool {
-        matches!(self, ShardRequest::Query(query, _) if local::awaited(query).is_some())
+        matches!(self, ShardRequest::Query(query, _) if query.facts(None).wait.is_some())
     }
 
     fn is_idempotent(&self) -> bool {
@@ -84,7 +82,7 @@ impl ShardRequest {
 pub(super) enum ShardReply {
     /// An encoded reply, and the shard's arc.
     Command(Bytes, KeyRange),
-    Query(QueryResponse<AnyResult>, Option<Covered>),
+    Query(QueryResponse<Answer>, Option<Covered>),
 }
 
 impl ShardReply {
@@ -100,6 +98,10 @@ impl ShardReply {
 
     fn into_reply(self) -> Result<(Reply, Option<Covered>), Error> {
         self.decode(decode_write_reply)
+    }
+
+    pub(super) fn into_response(self) -> Result<(Response, Option<Covered>), Error> {
+        self.decode(decode_shard_response)
     }
 
     fn decode<R>(
@@ -129,7 +131,7 @@ impl Router {
             return Err(Error::Invalid("a command needs at least one write".into()));
         };
         let birth = self.birth(deadline).await?.filter(|_| command.idempotency_key.is_some());
-        let body = encode_born_command(&command, birth);
+        let body = encode_command(&command, birth);
         let shard_ref = match &command.writes[..] {
             [_] => ShardRef::Row(&first.row),
             writes => ShardRef::Rows(writes),
@@ -145,19 +147,19 @@ impl Router {
         step: Step,
         extension: Extension,
         deadline: Instant,
-    ) -> Result<(AnyReply, Option<Covered>), Error> {
+    ) -> Result<(Response, Option<Covered>), Error> {
         let partitioner = self.require_map()?.partitioner();
         let (first, last) = extension.span(&step, partitioner);
         let (is_repeatable, is_retreat) = (step.is_repeatable(), extension.is_retreat);
         let has_key = matches!(step, Step::Commit { idempotency_key: Some(_), .. });
         let birth = self.birth(deadline).await?.filter(|_| has_key);
-        let body = encode_born(&additions::step_proposal(step, extension), birth);
+        let body = Request::step(step, extension, birth).encode();
         let request = if is_repeatable && !is_retreat {
             ShardRequest::Ending(body)
         } else {
             ShardRequest::Write(body, false)
         };
-        self.attempt(ShardRef::Span(first, last), &request, deadline).await?.decode(decode_any_reply)
+        self.attempt(ShardRef::Span(first, last), &request, deadline).await?.into_response()
     }
 
     /// Begins or renews a subscription in the shard with this number and key range. Returns false if the
@@ -169,12 +171,9 @@ impl Router {
         owner: Option<TokenId>,
         deadline: Instant,
     ) -> Result<bool, Error> {
-        let proposal: AnyProposal = if self.require_map()?.settings.version >= ClusterVersion::REVISED_RULES {
-            Extended::Added(AddedProposal::Subscribe { scope, owner, instead_of: None })
-        } else {
-            Extended::Released(Proposal::Subscribe(scope))
-        };
-        let request = ShardRequest::Write(format::encode_plain(&proposal, &[]).into(), true);
+        let has_askers = self.require_map()?.settings.version >= ClusterVersion::REVISED_RULES;
+        let asker = has_askers.then_some(Asker { owner, instead_of: None });
+        let request = ShardRequest::Write(Request::Subscribe { scope, asker }.encode(), true);
         match self.attempt(ShardRef::Shard(group, key_range), &request, deadline).await {
             Ok(reply) => Ok(reply.into_reply()?.0 == Reply::Subscribed(true)),
             // A subscription that may have begun does no harm, and the caller asks again.
@@ -191,8 +190,7 @@ impl Router {
         import: Import,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let proposal: Proposal = Proposal::Import(key_range, import);
-        let request = ShardRequest::Write(format::encode_plain(&proposal, &[]).into(), true);
+        let request = ShardRequest::Write(Request::Import(key_range, import).encode(), true);
         match self.attempt(ShardRef::Import(group, key_range), &request, deadline).await? {
             ShardReply::Command(reply, _) if decode_write_reply(&reply)?.0 == Reply::Imported(true) => Ok(()),
             _ => Err(Error::Refused(format!(
@@ -206,12 +204,12 @@ impl Router {
     pub(crate) async fn send_query(
         &self,
         target: Target<'_>,
-        query: AnyQuery,
+        query: Query,
         consistency: Consistency,
         deadline: Instant,
-    ) -> Result<(QueryResponse<AnyResult>, Option<Covered>), Error> {
-        if let AnyQuery::Added(added) = &query {
-            gate::admit_query(added, self.0.links.cluster_version())?;
+    ) -> Result<(QueryResponse<Answer>, Option<Covered>), Error> {
+        if let Some(since) = query.facts(None).since {
+            gate::admit_query(since, self.0.links.cluster_version())?;
         }
         let shard_ref = match target {
             Target::Row(row) => ShardRef::Row(row),
@@ -401,9 +399,9 @@ impl Router {
         &self,
         group: GroupId,
         key_range: KeyRange,
-        query: &AnyQuery,
+        query: &Query,
         deadline: Instant,
-    ) -> Option<(QueryResponse<AnyResult>, Option<Covered>)> {
+    ) -> Option<(QueryResponse<Answer>, Option<Covered>)> {
         let epoch = *self.0.epoch.borrow();
         let replica = self.replica_to_read(group, epoch, Consistency::Stale).ok()?;
         let query = ShardQuery { consistency: Consistency::Stale, key_range, query, confirmation: None };

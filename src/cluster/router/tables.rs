@@ -14,7 +14,6 @@ use quoring_api::{
     error::Error,
     ids::{GroupId, KeyRange},
 };
-use quoring_core::additions::Extended;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -106,11 +105,11 @@ impl Router {
         let Some((_, _, replicas)) = self.replicas(ShardRef::Shard(group, key_range))? else {
             return Err(self.no_shards());
         };
-        let request = ShardRequest::Query(Extended::Released(query), Consistency::Stale);
+        let request = ShardRequest::Query(query.into(), Consistency::Stale);
         let replies =
             replicas.iter().map(|node| self.send(*node, group, key_range, epoch, &request, deadline).boxed());
         match select_ok(replies).await {
-            Ok((ShardReply::Query(reply, _), _)) => reply.released(),
+            Ok((ShardReply::Query(reply, _), _)) => reply.plain(),
             Ok((ShardReply::Command(..), _)) | Err(_) => Err(lookup_timed_out()),
         }
     }

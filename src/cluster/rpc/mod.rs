@@ -138,7 +138,7 @@ pub fn encode<T: Serialize>(value: &T) -> Bytes {
     format::encode_plain(value, &[]).into()
 }
 
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     format::decode_plain(bytes).map_err(|_| malformed())
 }
 
@@ -155,7 +155,7 @@ fn remaining_ms(deadline: Instant) -> u32 {
     u32::try_from(deadline.saturating_duration_since(Instant::now()).as_millis()).unwrap_or(u32::MAX)
 }
 
-fn take_deadline(body: &mut Bytes) -> Result<Instant, Error> {
+pub(crate) fn take_deadline(body: &mut Bytes) -> Result<Instant, Error> {
     if body.len() < 4 {
         return Err(malformed());
     }

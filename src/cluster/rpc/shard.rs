@@ -8,19 +8,11 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 pub use quoring_api::command::encode_command;
 use quoring_api::{
-    command::{
-        Cell, Columns, Command, Missing, Query, QueryResult, Reply, RowSet, Scan, ScannedRow, Timestamp,
-        Usage, Version,
-    },
+    command::{Cell, Columns, Missing, Query, QueryResult, Reply, RowSet, Scan, ScannedRow, Usage, Version},
     error::Error,
-    format::{ClusterVersion, FormatError},
     ids::{Epoch, GroupId, KeyRange, NodeId, Position},
-    transaction::Step,
 };
-use quoring_core::{
-    additions::{AddedReply, AnyProposal, AnyQuery, AnyReply, AnyResult},
-    shard::ranges::Extension,
-};
+use quoring_core::shard::request::{self, Answer, Response};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -150,10 +142,12 @@ impl QueryResponse {
     }
 }
 
-impl QueryResponse<AnyResult> {
-    /// Returns the response as that to a released query. Fails if it has the result of an added one.
-    pub(crate) fn released(self) -> Result<QueryResponse, Error> {
-        let result = self.result.into_released().map_err(|_| Error::Unavailable(UNEXPECTED_REPLY.into()))?;
+impl QueryResponse<Answer> {
+    /// Returns the response as that to a [`Query`]. Fails if it has the answer to another query.
+    pub(crate) fn plain(self) -> Result<QueryResponse, Error> {
+        let Answer::Plain(result) = self.result else {
+            return Err(Error::Unavailable(UNEXPECTED_REPLY.into()));
+        };
         Ok(QueryResponse { result, as_of: self.as_of })
     }
 }
@@ -356,12 +350,14 @@ impl<Q: Serialize> ShardQuery<Q> {
     }
 }
 
-impl ShardQuery<AnyQuery> {
+impl ShardQuery<request::Query> {
     /// Decodes the output of [`Self::encode`].
     pub(crate) fn decode(mut body: Bytes) -> Result<(GroupId, Instant, Self), Error> {
         let deadline = take_deadline(&mut body)?;
-        let (group, query) = decode(&body)?;
-        Ok((group, deadline, query))
+        let ((group, consistency, key_range), mut rest) =
+            postcard::take_from_bytes(&body).map_err(|_| malformed())?;
+        let query = request::Query::take(&mut rest).map_err(|_| malformed())?;
+        Ok((group, deadline, Self { consistency, key_range, query, confirmation: decode(rest)? }))
     }
 }
 
@@ -373,19 +369,19 @@ impl<R: Serialize> QueryResponse<R> {
     }
 }
 
-impl QueryResponse<AnyResult> {
+impl QueryResponse<Answer> {
     /// Decodes the response to a query that was sent at `sent_at` to the shard with this arc. The age was
     /// measured after that moment, so counting it back from there never makes the data look newer than it is.
     /// An older binary does not say what its response covers.
     pub(crate) fn decode(
-        bytes: &[u8],
+        mut bytes: &[u8],
         sent_at: Moment,
         key_range: KeyRange,
     ) -> Result<(Self, Option<Covered>), Error> {
         // A read has no effect, so another replica may be tried.
-        let unreadable = |_| Error::Unavailable(unreadable().to_string());
-        let ((result, age_ms), rest): ((AnyResult, Option<u64>), _) =
-            postcard::take_from_bytes(bytes).map_err(unreadable)?;
+        let unreadable = || Error::Unavailable(unreadable().to_string());
+        let result = Answer::take(&mut bytes).map_err(|_| unreadable())?;
+        let (age_ms, rest): (Option<u64>, _) = postcard::take_from_bytes(bytes).map_err(|_| unreadable())?;
         let as_of = age_ms.and_then(|age_ms| sent_at.before(age_ms));
         let covered = postcard::from_bytes(rest).ok().map(|(version, is_settled)| Covered {
             key_range,
@@ -416,96 +412,26 @@ pub fn take_phases(reply: &mut Bytes) -> Result<Vec<(Phase, Duration)>, Error> {
 /// Decodes a shard machine's reply to a proposal, and the shard's version counter after the proposal. An
 /// older binary does not send the counter.
 pub(crate) fn decode_write_reply(bytes: &[u8]) -> Result<(Reply, Option<Version>), Error> {
-    let (reply, version) = decode_any_reply(bytes)?;
-    match reply {
-        AnyReply::Released(reply) => Ok((reply, version)),
-        AnyReply::Added(_) => Err(unreadable()),
+    match decode_shard_response(bytes)? {
+        (Response::Plain(reply), version) => Ok((reply, version)),
+        _ => Err(unreadable()),
     }
 }
 
-/// Works as [`decode_write_reply`], for a reply that may be an added one.
+/// Works as [`decode_write_reply`], for any response.
 ///
-/// Every reply to a proposal passes here, so this is the one place where `Forgotten` becomes its error. A
-/// caller that took it for an unexpected reply would repeat the write until its deadline.
-pub(crate) fn decode_any_reply(bytes: &[u8]) -> Result<(AnyReply, Option<Version>), Error> {
-    let (reply, rest) = postcard::take_from_bytes(bytes).map_err(|_| unreadable())?;
-    match reply {
-        AnyReply::Added(AddedReply::Forgotten) => Err(error_text::forgotten()),
-        reply => Ok((reply, postcard::from_bytes(rest).ok())),
-    }
-}
-
-/// Encodes a proposal and its birth. The birth comes last, so that readers of the proposal can ignore it.
-pub(crate) fn encode_born(proposal: &impl Serialize, birth: Option<Timestamp>) -> Bytes {
-    birth.map_or_else(|| encode(proposal), |birth| encode(&(proposal, birth.0.to_be_bytes())))
-}
-
-/// Works as [`encode_born`], for a borrowed command.
-pub(crate) fn encode_born_command(command: &Command, birth: Option<Timestamp>) -> Bytes {
-    encode_born(&(COMMAND_VARIANT, command), birth)
-}
-
-/// A proposal that borrows its names and values.
-#[derive(Debug, PartialEq)]
-pub(crate) enum Borrowed<'a> {
-    /// An `AddedProposal::Step`, whose released type owns its strings.
-    ExtendedStep(Step<&'a str, &'a [u8]>, Extension),
-    Other(AnyProposal<&'a str, &'a [u8]>),
-}
-
-/// Decodes the output of [`encode_born`].
-pub(crate) fn decode_born(bytes: &[u8]) -> Result<(Borrowed<'_>, Option<Timestamp>), FormatError> {
-    let decoded = match bytes {
-        [ADDED_VARIANT, ADDED_STEP_VARIANT, fields @ ..] => postcard::take_from_bytes(fields)
-            .map(|((step, extension), rest)| (Borrowed::ExtendedStep(step, extension), rest)),
-        _ => postcard::take_from_bytes(bytes).map(|(proposal, rest)| (Borrowed::Other(proposal), rest)),
-    };
-    let (proposal, rest) = decoded.map_err(FormatError::Malformed)?;
-    match rest.try_into() {
-        Ok(birth) => Ok((proposal, Some(Timestamp(u64::from_be_bytes(birth))))),
-        Err(_) if rest.is_empty() => Ok((proposal, None)),
-        Err(_) => Err(FormatError::Trailing(rest.len())),
+/// Every response passes here, so this is the one place where `Forgotten` becomes its error. A caller that took
+/// it for an unexpected response would repeat the write until its deadline.
+pub(crate) fn decode_shard_response(bytes: &[u8]) -> Result<(Response, Option<Version>), Error> {
+    match Response::decode(bytes).map_err(|_| unreadable())? {
+        (Response::Forgotten, _) => Err(error_text::forgotten()),
+        decoded => Ok(decoded),
     }
 }
 
 /// Returns whether a shard machine's reply says that a row is locked.
 pub fn is_locked(reply: &[u8]) -> bool {
     reply.len() == 1 && postcard::from_bytes(reply) == Ok(Reply::Locked)
-}
-
-/// Returns whether an encoded proposal is a client's command.
-pub(crate) fn is_command(proposal: &[u8]) -> bool {
-    proposal.first() == Some(&COMMAND_VARIANT)
-}
-
-const COMMAND_VARIANT: u8 = 0;
-const ADDED_VARIANT: u8 = 127;
-const ADDED_STEP_VARIANT: u8 = 6;
-
-/// Returns whether an encoded proposal is an added one.
-pub(crate) fn is_added(proposal: &[u8]) -> bool {
-    proposal.first() == Some(&ADDED_VARIANT)
-}
-
-/// Returns the cluster version of an encoded write to a Consul datacenter or an etcd keyspace; `None` for any
-/// other proposal.
-pub(crate) fn foreign_api_since(proposal: &[u8]) -> Option<ClusterVersion> {
-    const CONSUL_VARIANT: u8 = 3;
-    const ETCD_VARIANT: u8 = 7;
-    const WIDE_ETCD_VARIANT: u8 = 11;
-    match proposal {
-        [ADDED_VARIANT, CONSUL_VARIANT, ..] => Some(ClusterVersion::CONSUL),
-        [ADDED_VARIANT, ETCD_VARIANT, ..] => Some(ClusterVersion::ETCD),
-        [ADDED_VARIANT, WIDE_ETCD_VARIANT, ..] => Some(ClusterVersion::TENANTS),
-        _ => None,
-    }
-}
-
-/// Returns whether an encoded proposal is the step of a transaction.
-pub(crate) fn is_step(proposal: &[u8]) -> bool {
-    const STEP_VARIANT: u8 = 9;
-    const READ_STEP_VARIANT: u8 = 10;
-    matches!(proposal, [STEP_VARIANT, ..] | [ADDED_VARIANT, ADDED_STEP_VARIANT | READ_STEP_VARIANT, ..])
 }
 
 /// Returns whether a shard machine's reply says that the command belongs to another shard.
@@ -537,8 +463,7 @@ mod tests {
     fn what_a_reply_covers_follows_it_and_may_be_absent() {
         let (clock, key_range) = (Clock::system(), KeyRange::FULL);
         let covered = Covered { key_range, version: 300, is_settled: true };
-        let response =
-            QueryResponse { result: AnyResult::Released(QueryResult::HasTable(true)), as_of: None };
+        let response = QueryResponse { result: Answer::Plain(QueryResult::HasTable(true)), as_of: None };
         let bytes = response.encode(covered, &clock);
         check(&bytes, "04 01 | 00 | ac02 01");
         let decode = |bytes| QueryResponse::decode(bytes, clock.moment(), key_range);
@@ -547,32 +472,12 @@ mod tests {
         let reply = Reply::Done(Vec::new());
         assert_eq!(decode_write_reply(&parse("00 00 | ac02")), Ok((reply.clone(), Some(300))));
         assert_eq!(decode_write_reply(&parse("00 00")), Ok((reply, None)));
-        let forget = Step::Forget(Vec::new());
-        let step = encode(&<quoring_api::command::Proposal>::Step(forget));
-        assert!(is_step(&step) && !is_command(&step));
     }
 
     #[test]
-    fn an_extended_step_is_borrowed_from_the_same_bytes() {
-        let id = quoring_api::transaction::TxnId { home: Position(1), stamp: 2, nonce: 3 };
-        let (mut extension, birth) = (Extension::default(), Some(Timestamp(4)));
-        extension.arc = Some(KeyRange::FULL);
-        let owned = Step::Resolve { id, rows: vec!["r".into()], is_committed: true };
-        let bytes = encode_born(&quoring_core::additions::step_proposal(owned, extension.clone()), birth);
-        let step = Step::Resolve { id, rows: vec!["r"], is_committed: true };
-        assert_eq!(decode_born(&bytes), Ok((Borrowed::ExtendedStep(step, extension), birth)));
-    }
-
-    #[test]
-    fn a_birth_follows_its_proposal() {
-        let command = Command { writes: Vec::new(), idempotency_key: None };
-        assert_eq!(encode_born_command(&command, None), encode_command(&command));
-        let born = encode_born_command(&command, Some(Timestamp(300)));
-        check(&born, "00 | 00 00 | 00*6 012c");
-        assert_eq!(decode_born(&born).unwrap().1, Some(Timestamp(300)));
-        assert_eq!(decode_born(&born[..5]), Err(FormatError::Trailing(2)));
+    fn a_forgotten_answer_is_an_error() {
         assert_eq!(decode_write_reply(&parse("7f 03")), Err(error_text::forgotten()));
-        assert_eq!(decode_any_reply(&parse("7f 03")), Err(error_text::forgotten()));
+        assert_eq!(decode_shard_response(&parse("7f 03")), Err(error_text::forgotten()));
     }
 
     #[test]

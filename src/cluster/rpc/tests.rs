@@ -12,7 +12,6 @@ use quoring_api::{
     ids::{Epoch, GroupId, Incarnation, KeyRange, NodeId, Position, WorkerId},
 };
 use quoring_core::{
-    additions::Extended,
     auth::{
         Change, Credential, TokenId,
         sample::{TOKEN, token},
@@ -23,6 +22,7 @@ use quoring_core::{
     },
     quorum::fitness::{Fitness, Lack},
     ring::map::sample::{self, CLUSTER, CLUSTER_ID},
+    shard::request::Answer,
 };
 
 use super::{
@@ -100,7 +100,7 @@ async fn forwarded_requests_have_fixed_bytes() {
         Ok((
             GroupId(3),
             deadline,
-            ShardQuery { consistency, key_range, query: Extended::Released(request), confirmation }
+            ShardQuery { consistency, key_range, query: request.into(), confirmation }
         ))
     );
 
@@ -146,7 +146,7 @@ fn results_have_fixed_bytes() {
     let as_of = clock.moment().before(300);
     assert_eq!(
         QueryResponse::decode(&parse("04 01 | 01 ac02"), clock.moment(), KeyRange::FULL),
-        Ok((QueryResponse { result: Extended::Released(result), as_of }, None))
+        Ok((QueryResponse { result: Answer::Plain(result), as_of }, None))
     );
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quoring_api::error::Error;
 use quoring_core::{
-    additions::{AddedCommand, AnyCommand},
+    coordinator::logged::{AddedCommand, AnyCommand},
     coordinator::{
         backups::{Change, Job, JobState, unknown_job},
         command::Command,

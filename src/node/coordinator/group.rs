@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use quoring_api::{error::Error, ids::NodeId};
 use quoring_core::{
-    additions::AnyCommand,
     config::WithOptions,
+    coordinator::logged::AnyCommand,
     coordinator::{
         command::{Command, Reply},
         membership::Membership,

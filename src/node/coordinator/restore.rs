@@ -2,9 +2,9 @@
 
 use quoring_api::error::Error;
 use quoring_core::{
-    additions::{AddedCommand, AnyCommand},
     config::{ClusterSettings, WithOptions},
     coordinator::command::Command,
+    coordinator::logged::{AddedCommand, AnyCommand},
     ring::restore::{Restore, Step},
 };
 use tokio::time::Instant;

@@ -11,12 +11,12 @@ use quoring_api::{
     ids::KeyRange,
 };
 use quoring_core::{
-    additions::{AddedProposal, AnyProposal},
     coordinator::{
         merges::{Source, check_size, too_large},
         recovery::NUMBER_JUMP,
     },
     ring::map::IndexedMap,
+    shard::request::Request,
     shard::{
         AnyShard, births,
         merge::{self, Contents},
@@ -185,8 +185,7 @@ pub(in crate::node) async fn fill(
     let (of_lower, of_upper) = try_join(freeze(lower), freeze(upper)).await?;
     let (contents, floor) = ((of_lower.0, of_upper.0), of_lower.1.max(of_upper.1));
     if floor.is_some() {
-        let keep: AnyProposal = AnyProposal::Added(AddedProposal::KeepBirths { floor, limits: None });
-        target.propose(rpc::encode(&keep), deadline).await?;
+        target.propose(Request::KeepBirths { floor, limits: None }.encode(), deadline).await?;
     }
     let bytes = contents.0.bytes + contents.1.bytes;
     check_size(bytes)?;
@@ -197,8 +196,7 @@ pub(in crate::node) async fn fill(
         if matches!(proposal, Proposal::Merge(MergeStep::Open { .. }))
             && target.cluster_version() >= ClusterVersion::SERVED_TIME
         {
-            let resume: AnyProposal = AnyProposal::Added(AddedProposal::ResumeSources(stops));
-            target.propose(rpc::encode(&resume), deadline).await?;
+            target.propose(Request::ResumeSources(stops).encode(), deadline).await?;
         }
         commit(&target, proposal, deadline).await?;
     }
@@ -225,7 +223,7 @@ async fn until_replicated(node: &Node, group: &ShardReplica, deadline: Instant) 
 }
 
 async fn commit(group: &ShardReplica, proposal: Proposal, deadline: Instant) -> Result<(), Error> {
-    match decode_write_reply(&group.propose(rpc::encode(&proposal), deadline).await?)?.0 {
+    match decode_write_reply(&group.propose(Request::from(proposal).encode(), deadline).await?)?.0 {
         Reply::Done(_) | Reply::Imported(true) => Ok(()),
         _ => Err(unavailable("the new shard has refused a part of the copy")),
     }

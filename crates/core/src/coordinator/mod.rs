@@ -7,9 +7,12 @@ mod adoption;
 pub mod backups;
 pub mod clock_skew;
 pub mod command;
+mod extended;
 mod joining;
 pub mod leave;
 pub mod load;
+#[doc(hidden)]
+pub mod logged;
 pub mod machine;
 pub mod membership;
 pub mod merges;

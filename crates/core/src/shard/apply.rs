@@ -1,33 +1,30 @@
-//! The one way in which a log changes a shard. Every proposal goes through [`apply`], which returns the reply
-//! and what the replica has to do beyond the shard's keys.
+//! The one way in which a log changes a shard. Every request goes through [`Request::apply`], which returns the
+//! response and what the replica has to do beyond the shard's keys.
 
 use quoring_api::{
-    command::{Command, EntryTime, Proposal, Reply, Split},
+    command::{Command, EntryTime, Reply, Split, Timestamp},
     ids::{Epoch, GroupId, KeyRange, PinId},
+    lease::LEASE_TABLE,
 };
 
 use super::{
-    AnyShard, changes, import, keys,
+    AnyShard,
+    births::{self, Forgotten},
+    changes, consul, import, keys,
+    leases::{self, Resume},
     machine::{self, CommandRun},
     merge,
     meta::Meta,
-    names,
+    names::{self, preparation},
     ranges::Extension,
     recover::recover,
+    request::{Extras, Request, Response},
+    revision,
     split::{key_range, split},
     time,
-    txn::TxnEvent,
-    view::{Fatal, Overlay, State, Writes},
+    txn::{self, TxnEvent},
+    view::{Fatal, Overlay, State, View, Writes},
 };
-
-/// The outcome of a proposal.
-#[derive(Debug)]
-#[must_use]
-pub struct Applied {
-    pub reply: Reply,
-    /// The caller carries these out in order, before it applies the next proposal. A command has none.
-    pub effects: Vec<Effect>,
-}
 
 /// What a proposal asks of the replica that applies it.
 #[derive(Debug)]
@@ -65,62 +62,167 @@ impl Fork {
     }
 }
 
-/// Applies the next proposal of an entry. Call [`CommandRun::finish`] after the last one.
-pub fn apply(
-    run: &mut CommandRun,
-    state: &mut impl State,
-    proposal: Proposal<impl AsRef<str>, impl AsRef<[u8]>>,
-    stamp: EntryTime,
-) -> Result<Applied, Fatal> {
-    if !matches!(proposal, Proposal::Command(_) | Proposal::Step(_)) {
-        run.finish(state);
+/// How a request stands among the others of its entry.
+#[derive(PartialEq, Eq)]
+enum Manner {
+    /// It shares the counters and the change log's record of its [`CommandRun`].
+    InRun,
+    /// The run is written first. Where that happens shows in the stored bytes, so it never changes.
+    Alone,
+    /// The same holds, and it may change what a read shows, although it writes no cell of that read.
+    Reshaping,
+}
+
+impl<T: AsRef<str>, B: AsRef<[u8]>> Request<T, B> {
+    /// Applies the next request of an entry. The caller carries out the effects in order, before it applies a
+    /// further request. Call [`CommandRun::finish`] after the last one.
+    pub fn apply(
+        self,
+        run: &mut CommandRun,
+        state: &mut impl State,
+        stamp: EntryTime,
+    ) -> Result<(Response, Vec<Effect>), Fatal> {
+        if self.manner() != Manner::InRun {
+            run.finish(state);
+        }
+        let shard = run.shard;
+        let mut effects = Vec::new();
+        let mut events = Vec::new();
+        let done = |()| Response::Plain(Reply::Done(Vec::new()));
+        let known = |reply: Result<Reply, Forgotten>| reply.map_or(Response::Forgotten, Response::Plain);
+        let elsewhere = || Response::Plain(Reply::WrongShard);
+        let response = match self {
+            Self::Command { command, birth } => known(run.apply_command(state, &command, birth, stamp)?),
+            Self::Step { step, extras, birth } => {
+                let has_extras = extras.is_some();
+                let extension = extras.map_or_else(Extension::default, |Extras { extension, read }| {
+                    Extension { read: read.or(extension.read), ..*extension }
+                });
+                match run.apply_step(state, step, &extension, birth, stamp, &mut events)? {
+                    (Ok(Reply::Step(reply)), found) if has_extras => Response::Step(reply, found),
+                    (reply, _) => known(reply),
+                }
+            }
+            Self::Consul(write) => {
+                let answer = run.apply_consul(state, &write, stamp)?;
+                // Most keys of the tree get their events only from the sweep. A waiting reader that has lost
+                // its subscription reads again at once.
+                if let (consul::Change::DeleteLargeTree(_), Some(consul::Answer::Entries(..))) =
+                    (&write.change, &answer)
+                {
+                    run.finish(state);
+                    changes::end_table(state, shard, LEASE_TABLE)?;
+                }
+                answer.map_or_else(elsewhere, Response::Consul)
+            }
+            Self::Etcd { write, rules } => {
+                run.apply_etcd(state, (&write, rules), stamp)?.map_or_else(elsewhere, Response::Etcd)
+            }
+            Self::Subscribe { scope, asker } => {
+                if let Some(table) = asker.and_then(|asker| asker.instead_of) {
+                    changes::end_table(state, shard, &table)?;
+                }
+                Response::Plain(changes::subscribe(state, shard, scope, stamp)?)
+            }
+            Self::Import(key_range, import) => {
+                Response::Plain(import::apply_import(state, shard, key_range, &import, stamp, &mut events)?)
+            }
+            Self::PrepareSplit { at, max_entries } => {
+                done(preparation::step(state, shard, at, max_entries, stamp)?)
+            }
+            Self::Split(order) => {
+                Response::Plain(Reply::Split(fork(state, shard, &order, stamp, &mut effects)?))
+            }
+            Self::Merge(step) => {
+                merge::apply(state, shard, step, stamp)?;
+                effects.push(Effect::KeyRange(key_range(state, shard)?));
+                effects.push(Effect::Frozen(merge::frozen(state, shard)?));
+                done(())
+            }
+            Self::BuildIndex => names::build(state, shard, stamp).map(done)?,
+            Self::Maintenance => machine::maintain(state, shard, stamp).map(done)?,
+            Self::ResetTime => Response::Plain(Reply::TimeReset(time::reset_time(state, shard, stamp)?)),
+            Self::Pin(id) => {
+                effects.push(Effect::Pin(id));
+                let nothing: Command = Command { writes: Vec::new(), idempotency_key: None };
+                Response::Plain(run.apply(state, &nothing, stamp)?)
+            }
+            Self::Recover { version, key_range: most } => {
+                effects.push(Effect::KeyRange(recover(state, shard, version, most)?));
+                let mut meta = Meta::read(state, shard)?;
+                meta.note_lost_history(stamp.at);
+                meta.write(state, shard);
+                done(())
+            }
+            Self::Revise => revision::begin(state, shard).map(done)?,
+            Self::ExactImports => revision::begin_exact_imports(state, shard).map(done)?,
+            Self::KeepBirths { floor, limits } => {
+                births::keep(state, shard, floor, limits, stamp.at).map(done)?
+            }
+            Self::Pause(pause) => leases::pause(state, shard, (pause, None), stamp).map(done)?,
+            Self::Resume(Resume { pause, unserved_ms }) => {
+                leases::pause(state, shard, (pause, Some(unserved_ms)), stamp).map(done)?
+            }
+            Self::ResumeSources(sources) => leases::resume_sources(state, shard, sources, stamp).map(done)?,
+        };
+        effects.extend((!events.is_empty()).then_some(Effect::Transactions(events)));
+        Ok((response, effects))
     }
-    let (shard, mut effects) = (run.shard, Vec::new());
-    let reply = match proposal {
-        Proposal::Command(command) => run.apply(state, &command, stamp)?,
-        Proposal::Split(order) => Reply::Split(fork(state, shard, &order, stamp, &mut effects)?),
-        Proposal::Step(step) => {
-            let mut events = Vec::new();
-            let (reply, _) = run.apply_step(state, step, &Extension::default(), None, stamp, &mut events)?;
-            effects.extend((!events.is_empty()).then_some(Effect::Transactions(events)));
-            reply.unwrap_or(Reply::KeyReused)
+
+    /// Returns whether no earlier read can be confirmed after it.
+    pub fn is_reshaping(&self) -> bool {
+        self.manner() == Manner::Reshaping
+    }
+
+    fn manner(&self) -> Manner {
+        match self {
+            Self::Command { .. }
+            | Self::Step { extras: None | Some(Extras { read: None, .. }), .. }
+            | Self::Consul(_)
+            | Self::Etcd { .. } => Manner::InRun,
+            Self::Split(_) | Self::Merge(_) | Self::ResetTime | Self::Recover { .. } => Manner::Reshaping,
+            Self::Step { extras: Some(Extras { read: Some(_), .. }), .. }
+            | Self::Subscribe { .. }
+            | Self::Import(..)
+            | Self::PrepareSplit { .. }
+            | Self::BuildIndex
+            | Self::Maintenance
+            | Self::Pin(_)
+            | Self::Revise
+            | Self::ExactImports
+            | Self::KeepBirths { .. }
+            | Self::Pause(_)
+            | Self::Resume(_)
+            | Self::ResumeSources(_) => Manner::Alone,
         }
-        Proposal::Import(key_range, import) => {
-            let mut events = Vec::new();
-            let reply = import::apply_import(state, shard, key_range, &import, stamp, &mut events)?;
-            effects.extend((!events.is_empty()).then_some(Effect::Transactions(events)));
-            reply
+    }
+
+    /// Tries the request without any effect, and returns whether it needs space, so that a full disk refuses it.
+    pub fn grows(&self, view: &impl View, shard: AnyShard, now: Timestamp) -> Result<bool, Fatal> {
+        match self {
+            Self::Command { command, .. } => super::growth::grows(view, shard, command, now),
+            // A `Resolve` always passes: its transaction is decided.
+            Self::Step { step, .. } => txn::grows(view, shard, step),
+            Self::Consul(write) => consul::grows(view, shard, write, now),
+            Self::Etcd { write, .. } => Ok(write.change.grows()),
+            Self::Import(..) => Ok(true),
+            Self::PrepareSplit { at, .. } => Ok(at.is_some()),
+            Self::Subscribe { .. }
+            | Self::Split(_)
+            | Self::Merge(_)
+            | Self::BuildIndex
+            | Self::Maintenance
+            | Self::ResetTime
+            | Self::Pin(_)
+            | Self::Recover { .. }
+            | Self::Revise
+            | Self::ExactImports
+            | Self::KeepBirths { .. }
+            | Self::Pause(_)
+            | Self::Resume(_)
+            | Self::ResumeSources(_) => Ok(false),
         }
-        Proposal::BuildIndex => {
-            names::build(state, shard, stamp)?;
-            Reply::Done(Vec::new())
-        }
-        Proposal::Merge(step) => {
-            merge::apply(state, shard, step, stamp)?;
-            effects.push(Effect::KeyRange(key_range(state, shard)?));
-            effects.push(Effect::Frozen(merge::frozen(state, shard)?));
-            Reply::Done(Vec::new())
-        }
-        Proposal::ResetTime => Reply::TimeReset(time::reset_time(state, shard, stamp)?),
-        Proposal::Pin(id) => {
-            effects.push(Effect::Pin(id));
-            let nothing: Command = Command { writes: Vec::new(), idempotency_key: None };
-            run.apply(state, &nothing, stamp)?
-        }
-        Proposal::Recover { version, key_range: most } => {
-            effects.push(Effect::KeyRange(recover(state, shard, version, most)?));
-            let mut meta = Meta::read(state, shard)?;
-            meta.note_lost_history(stamp.at);
-            meta.write(state, shard);
-            Reply::Done(Vec::new())
-        }
-        Proposal::Subscribe(scope) => changes::subscribe(state, shard, scope, stamp)?,
-        Proposal::Maintenance => {
-            machine::maintain(state, shard, stamp)?;
-            Reply::Done(Vec::new())
-        }
-    };
-    Ok(Applied { reply, effects })
+    }
 }
 
 /// Applies a split, and returns whether it took effect.
@@ -149,12 +251,12 @@ mod tests {
 
     use bytes::Bytes;
     use quoring_api::{
-        command::{MergeStep, Timestamp},
+        command::{MergeStep, Proposal},
         ids::Position,
     };
 
     use super::*;
-    use crate::ring::partitioner::AnyPartitioner;
+    use crate::{ring::partitioner::AnyPartitioner, shard::apply};
 
     const SHARD: AnyShard = AnyShard { group: GroupId(1), partitioner: AnyPartitioner::Xxh3 };
     const LOWER: KeyRange = KeyRange { start: Position(0), end: Position(9) };

@@ -88,10 +88,6 @@ impl CommandRun {
         Self { shard, meta: None, recorder: Recorder::new(shard.group), etcd_meter: etcd::Meter::default() }
     }
 
-    pub(crate) fn shard(&self) -> AnyShard {
-        self.shard
-    }
-
     /// Applies the next command. [`Reply`] cannot say that an answer is forgotten, so that is `KeyReused`
     /// here.
     pub fn apply<S: State + ?Sized>(

@@ -2,7 +2,7 @@
 //! records of repeated requests.
 //!
 //! Not here: leadership, disks, and when an entry is committed. The state is a range of keys behind
-//! [`view::View`]. [`apply()`] changes it by a proposal, and [`query::read`] reads it.
+//! [`view::View`]. A [`request`] changes it or reads it.
 
 use quoring_api::{ids::GroupId, partitioner::AnyPartitioner};
 
@@ -28,6 +28,8 @@ pub mod query;
 pub mod ranges;
 #[doc(hidden)]
 pub mod reads;
+#[doc(hidden)]
+pub mod request;
 pub mod revision;
 #[doc(hidden)]
 pub mod sizes;
@@ -37,6 +39,7 @@ pub mod txn;
 pub mod usage;
 pub mod view;
 
+mod answer;
 mod apply;
 mod arc_walk;
 mod cells;
@@ -49,10 +52,10 @@ mod record_bounds;
 mod recover;
 mod released;
 mod scan;
-pub(crate) mod snapshot;
+mod snapshot;
 mod split;
 
-pub use apply::{Applied, Effect, Fork, apply};
+pub use apply::{Effect, Fork};
 pub use dedup::{IdempotencyUsage, idempotency_usage};
 pub use meta::last_version;
 pub use middle::{
@@ -90,4 +93,4 @@ pub use dedup::{IdempotencyUsage as Remembered, idempotency_usage as remembered}
 
 #[allow(deprecated)]
 #[doc(hidden)]
-pub use crate::shard::released::{Shard, cell_ranges};
+pub use crate::shard::released::{Applied, Shard, apply, cell_ranges};

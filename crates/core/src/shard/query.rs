@@ -11,19 +11,16 @@ use std::{cell::Cell as Slot, ops::ControlFlow};
 
 use bytes::Bytes;
 use quoring_api::{
-    command::{
-        Cell, Columns, MAX_READ_BYTES, MAX_READ_CELLS, Missing, Query, QueryResult, Timestamp, Version,
-    },
+    command::{Cell, MAX_READ_BYTES, MAX_READ_CELLS, Missing, QueryResult, Timestamp, Version},
     ids::{GroupId, KeyRange},
     lease::LEASE_TABLE,
 };
 
 use super::{
-    AnyShard, cell, changes, intent, keys,
-    leases::{self, LeaseCells},
+    AnyShard, cell, intent, keys,
+    leases::{self, Subject},
     meta::{Index, Meta},
     ranges::intents::{self, RangeIntent},
-    snapshot, usage,
     view::{Fatal, View},
 };
 use crate::ring::partitioner::AnyPartitioner;
@@ -52,94 +49,63 @@ pub struct Reading {
     pub is_settled: bool,
 }
 
-/// Evaluates a query as of the shard's latest entry, and says whether a TTL that it met has ended by `now`.
-/// The result is not ahead of the committed time, so no later leader can contradict it. A query without a row
-/// applies to `key_range`. Returns `None` if the shard lacks a part of the requested data.
-pub fn read<V: View + ?Sized>(
-    view: &V,
-    shard: impl Into<AnyShard>,
-    key_range: KeyRange,
-    query: &Query,
-    now: Timestamp,
-) -> Result<Option<Reading>, Fatal> {
-    let shard = shard.into();
-    let meta = Meta::read(view, shard)?;
-    let Some(evaluation) = evaluate_as_of(view, shard, key_range, query, &meta, meta.last_time, now)? else {
-        return Ok(None);
-    };
-    let is_settled = meta.txn_and_index.intents == 0
-        || match query {
-            Query::Cell { row, .. } | Query::Row { row, .. } | Query::Columns(Columns { row, .. }) => {
-                intent::locked_at(view, &meta, shard.partitioner.position(row), row)?.is_none()
-            }
-            _ => false,
-        };
-    Ok(Some(Reading { evaluation, version: meta.version, is_settled }))
+/// The times that a query goes by.
+#[derive(Clone, Copy)]
+pub(super) struct Times {
+    /// The leader's clock.
+    pub(super) now: Timestamp,
+    /// The query takes this time for committed, if the shard's own time is earlier.
+    pub(super) at_least: Timestamp,
 }
 
-pub(super) fn evaluate_as_of<V: View + ?Sized>(
+/// Reads cells with the notes of their leases. Returns `None` if the shard lacks a part of the subject.
+pub(super) fn read_cells<V: View>(
     view: &V,
     shard: AnyShard,
     key_range: KeyRange,
-    query: &Query,
-    meta: &Meta,
-    as_of: Timestamp,
-    now: Timestamp,
-) -> Result<Option<Evaluation>, Fatal> {
-    let partitioner = shard.partitioner;
-    let is_here = match query {
-        Query::Cell { row, .. }
-        | Query::Row { row, .. }
-        | Query::Columns(Columns { row, .. })
-        | Query::Lock { row, .. } => meta.owns(partitioner.position(row)),
-        Query::Changes(query) => meta.key_range.is_none_or(|own| own.covers(&query.key_range)),
-        Query::Snapshot(writes) => writes.iter().all(|write| meta.owns(partitioner.position(&write.row))),
-        Query::HasTable { .. }
-        | Query::Tables { .. }
-        | Query::Scan(_)
-        | Query::Usage { .. }
-        | Query::Names(_) => meta.key_range.is_none_or(|own| own.covers(&key_range)),
+    subject: Subject<'_>,
+    Times { now, at_least }: Times,
+    read: &dyn Fn(&Reader<'_, V>) -> Result<QueryResult, Fatal>,
+) -> Result<Option<Reading>, Fatal> {
+    let AnyShard { group, partitioner } = shard;
+    let meta = &Meta::read(view, shard)?;
+    let has_arc = |arc: KeyRange| meta.key_range.is_none_or(|own| own.covers(&arc));
+    let is_here = match subject {
+        Subject::Cell { row, .. } | Subject::Row { row, .. } | Subject::Lock(row) => {
+            meta.owns(partitioner.position(row))
+        }
+        Subject::Writes(writes) => writes.iter().all(|write| meta.owns(partitioner.position(&write.row))),
+        Subject::List(_) => has_arc(key_range),
+        Subject::Arc(arc) => has_arc(arc),
     };
     if !is_here || meta.frozen.is_some() {
         return Ok(None);
     }
-    // Row queries apply to the whole shard, as does the check whether the row's table exists.
-    let key_range = match query {
-        Query::Cell { .. } | Query::Row { .. } | Query::Columns(_) => {
-            meta.key_range.unwrap_or(KeyRange::FULL)
-        }
-        _ => key_range,
+    let row =
+        if let Subject::Cell { row, .. } | Subject::Row { row, .. } = subject { Some(row) } else { None };
+    let reader = Reader {
+        view,
+        partitioner,
+        // Row queries apply to the whole shard, as does the check whether the row's table exists.
+        key_range: row.map_or(key_range, |_| meta.key_range.unwrap_or(KeyRange::FULL)),
+        group,
+        index: meta.txn_and_index.index,
+        meta,
+        // Range intents matter to a reader only because they keep cells from expiring.
+        ranges: if meta.expiry_entries > 0 { intents::held(view, group, meta)? } else { Vec::new() },
+        as_of: meta.last_time.max(at_least),
+        now,
+        needs_time_commit: Slot::new(false),
     };
-    let (group, index, needs_time_commit) = (shard.group, meta.txn_and_index.index, Slot::new(false));
-    // Range intents matter to a reader only because they keep cells from expiring.
-    let ranges = if meta.expiry_entries > 0 { intents::held(view, group, meta)? } else { Vec::new() };
-    let reader =
-        Reader { view, partitioner, key_range, group, index, meta, ranges, as_of, now, needs_time_commit };
-    let result = match query {
-        Query::Cell { table, row, column } => reader.cell(table, row, column),
-        Query::Row { table, row } => reader.row(table, row),
-        Query::HasTable { table } => reader.has_table(table).map(QueryResult::HasTable),
-        Query::Tables { after, limit } => reader.tables(after.as_deref(), *limit).map(QueryResult::Tables),
-        Query::Scan(scan) => reader.scan(scan),
-        Query::Columns(columns) => reader.columns(columns),
-        Query::Usage { rows, from } => {
-            usage::count(view, key_range, rows, from, |header| reader.is_live(header)).map(QueryResult::Usage)
-        }
-        Query::Changes(query) => changes::read(view, group, meta, query).map(QueryResult::Changes),
-        Query::Lock { row, lease } => {
-            let cells =
-                LeaseCells::new(view, (partitioner.position(row), row), meta.version, as_of, meta.revised);
-            cells.lock(lease.as_deref()).map(QueryResult::Lock)
-        }
-        Query::Names(scan) => reader.names(scan).map(QueryResult::Names),
-        Query::Snapshot(writes) => {
-            snapshot::of_rows(view, shard, meta, as_of, (writes, false), |header| reader.note_expiry(header))
-                .map(QueryResult::Snapshot)
-        }
+    let mut result = read(&reader)?;
+    leases::add_notes(view, shard, meta.revised, subject, &mut result)?;
+    let is_settled = match row {
+        _ if meta.txn_and_index.intents == 0 => true,
+        Some(row) => intent::locked_at(view, meta, partitioner.position(row), row)?.is_none(),
+        None => false,
     };
-    let mut result = result?;
-    leases::add_notes(view, shard, meta.revised, query, &mut result)?;
-    Ok(Some(Evaluation { result, needs_time_commit: reader.needs_time_commit.get() }))
+    let evaluation = Evaluation { result, needs_time_commit: reader.needs_time_commit.get() };
+    Ok(Some(Reading { evaluation, version: meta.version, is_settled }))
 }
 
 /// The evaluation of one query on a shard.
@@ -151,14 +117,14 @@ pub(super) struct Reader<'v, V: ?Sized> {
     pub(super) index: Index,
     pub(super) meta: &'v Meta,
     ranges: Vec<RangeIntent>,
-    as_of: Timestamp,
+    pub(super) as_of: Timestamp,
     now: Timestamp,
     /// Whether a cell in the result has expired by `now`.
     needs_time_commit: Slot<bool>,
 }
 
 impl<V: View + ?Sized> Reader<'_, V> {
-    fn is_live(&self, header: &cell::Header<'_>) -> bool {
+    pub(super) fn is_live(&self, header: &cell::Header<'_>) -> bool {
         let is_live = header.is_live(self.as_of);
         if is_live {
             self.note_expiry(header);
@@ -167,7 +133,7 @@ impl<V: View + ?Sized> Reader<'_, V> {
     }
 
     /// Notes whether a cell that is live by the shard's time has expired by the clock.
-    fn note_expiry(&self, header: &cell::Header<'_>) {
+    pub(super) fn note_expiry(&self, header: &cell::Header<'_>) {
         if !header.is_live(self.now) {
             self.needs_time_commit.set(true);
         }
@@ -205,7 +171,7 @@ impl<V: View + ?Sized> Reader<'_, V> {
         self.is_live_in(&name.table, &name.row, &header)
     }
 
-    fn cell(&self, table: &str, row: &str, column: &str) -> Result<QueryResult, Fatal> {
+    pub(super) fn cell(&self, table: &str, row: &str, column: &str) -> Result<QueryResult, Fatal> {
         let position = self.partitioner.position(row);
         if let Some(bytes) = self.view.get(&keys::cell(table, position, row, column))? {
             let (header, value) = cell::read(&bytes)?;
@@ -221,7 +187,7 @@ impl<V: View + ?Sized> Reader<'_, V> {
         }
     }
 
-    fn row(&self, table: &str, row: &str) -> Result<QueryResult, Fatal> {
+    pub(super) fn row(&self, table: &str, row: &str) -> Result<QueryResult, Fatal> {
         let position = self.partitioner.position(row);
         let (from, to) = keys::row(table, position, row);
         let mut columns = Vec::new();
@@ -258,7 +224,7 @@ impl<V: View + ?Sized> Reader<'_, V> {
     }
 
     /// Returns whether the table has a live cell in the key range; true if that cannot be determined cheaply.
-    fn has_table(&self, table: &str) -> Result<bool, Fatal> {
+    pub(super) fn has_table(&self, table: &str) -> Result<bool, Fatal> {
         let (from, to) = keys::table_in(table, self.key_range);
         Ok(self.has_live(&from, &to)?.unwrap_or(true))
     }
@@ -266,7 +232,7 @@ impl<V: View + ?Sized> Reader<'_, V> {
     /// Lists tables with two seeks each: to the table's first cell, of any shard, and to the first live one
     /// in the key range. The next table starts after its range. The list is exact, so this may take long
     /// after many deletions.
-    fn tables(&self, after: Option<&str>, limit: u32) -> Result<Vec<String>, Fatal> {
+    pub(super) fn tables(&self, after: Option<&str>, limit: u32) -> Result<Vec<String>, Fatal> {
         // The table of leases sorts first, and is hidden.
         let (mut from, to) = (keys::after_table(after.unwrap_or(LEASE_TABLE)), keys::cells().1);
         let mut tables = Vec::new();
@@ -331,4 +297,4 @@ impl<V: View + ?Sized> Reader<'_, V> {
 
 #[allow(deprecated)]
 #[doc(hidden)]
-pub use crate::shard::released::{evaluate, evaluate_committed};
+pub use crate::shard::released::{evaluate, evaluate_committed, read};

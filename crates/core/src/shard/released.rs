@@ -1,19 +1,19 @@
-//! The released forms of a shard's functions, as adapters. They are deprecated, so the lint keeps live code
-//! from calling them.
+//! The released forms of a shard's functions, as adapters, which live code does not call.
 
+use bytes::Bytes;
 use quoring_api::{
-    command::{EntryTime, Import, Query, QueryResult, Reply, Timestamp},
+    command::{EntryTime, Import, Proposal, Query, QueryResult, Reply, Timestamp},
     ids::{GroupId, KeyRange},
 };
 
 use super::{
-    AnyShard, RawKeyRange, cell_ranges_of,
+    AnyShard, Effect, RawKeyRange, cell_ranges_of,
     consul::{Renewal, timers},
     import::apply_import,
     machine::CommandRun,
-    meta::Meta,
-    query::{Evaluation, evaluate_as_of, read},
-    view::{Fatal, State, View},
+    query::{Evaluation, Reading, Times},
+    request::{self, Answer, Answered, Request, Response},
+    view::{Fatal, State, View, Visit},
 };
 use crate::config::Partitioner;
 
@@ -44,6 +44,75 @@ impl CommandRun {
     }
 }
 
+/// The outcome of a proposal.
+#[derive(Debug)]
+#[must_use]
+pub struct Applied {
+    pub reply: Reply,
+    /// The caller carries these out in order, before it applies the next proposal. A command has none.
+    pub effects: Vec<Effect>,
+}
+
+/// Applies the next proposal of an entry. Call [`CommandRun::finish`] after the last one. [`Reply`] cannot say
+/// that an answer is forgotten, so that is `KeyReused` here.
+pub fn apply(
+    run: &mut CommandRun,
+    state: &mut impl State,
+    proposal: Proposal<impl AsRef<str>, impl AsRef<[u8]>>,
+    stamp: EntryTime,
+) -> Result<Applied, Fatal> {
+    let (response, effects) = Request::from(proposal).apply(run, state, stamp)?;
+    let reply = if let Response::Plain(reply) = response { reply } else { Reply::KeyReused };
+    Ok(Applied { reply, effects })
+}
+
+/// Evaluates a query as of the shard's latest entry, and says whether a TTL that it met has ended by `now`.
+/// A query without a row applies to `key_range`. Returns `None` if the shard lacks a part of the requested data.
+pub fn read<V: View + ?Sized>(
+    view: &V,
+    shard: impl Into<AnyShard>,
+    key_range: KeyRange,
+    query: &Query,
+    now: Timestamp,
+) -> Result<Option<Reading>, Fatal> {
+    read_at(view, shard.into(), key_range, query, Times { now, at_least: Timestamp(0) })
+}
+
+fn read_at<V: View + ?Sized>(
+    view: &V,
+    shard: AnyShard,
+    key_range: KeyRange,
+    query: &Query,
+    times: Times,
+) -> Result<Option<Reading>, Fatal> {
+    let answered =
+        request::Query::from(query.clone()).answer_at(&SizedView(view), shard, key_range, times)?;
+    Ok(answered.and_then(|Answered { answer, needs_time_commit, version, is_settled }| {
+        let Answer::Plain(result) = answer else { return None };
+        Some(Reading { evaluation: Evaluation { result, needs_time_commit }, version, is_settled })
+    }))
+}
+
+struct SizedView<'v, V: ?Sized>(&'v V);
+
+impl<V: View + ?Sized> View for SizedView<'_, V> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
+        self.0.get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fatal> {
+        self.0.scan(from, to, visit)
+    }
+
+    fn scan_back(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fatal> {
+        self.0.scan_back(from, to, visit)
+    }
+
+    fn probe(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<bool, Fatal> {
+        self.0.probe(from, to, visit)
+    }
+}
+
 /// Evaluates a query as if the time `now` were committed.
 #[deprecated(since = "0.3.0", note = "use `query::read`")]
 pub fn evaluate<V: View + ?Sized>(
@@ -53,10 +122,8 @@ pub fn evaluate<V: View + ?Sized>(
     query: &Query,
     now: Timestamp,
 ) -> Result<Option<QueryResult>, Fatal> {
-    let shard = shard.into();
-    let meta = Meta::read(view, shard)?;
-    let evaluation = evaluate_as_of(view, shard, key_range, query, &meta, now.max(meta.last_time), now)?;
-    Ok(evaluation.map(|evaluation| evaluation.result))
+    let reading = read_at(view, shard.into(), key_range, query, Times { now, at_least: now })?;
+    Ok(reading.map(|reading| reading.evaluation.result))
 }
 
 #[deprecated(since = "0.3.0", note = "use `query::read`")]

@@ -2,7 +2,7 @@
 //!
 //! Those rules give some released commands another result. All replicas must change over at the same entry,
 //! and the version in a node's map changes at another moment on each. The leader therefore puts
-//! [`AddedProposal::Revise`](crate::additions::AddedProposal::Revise) before the commands of its entries
+//! [`Request::Revise`](super::request::Request::Revise) before the commands of its entries
 //! until it is applied. An idle shard needs no entry for that.
 //!
 //! The revised rules:
@@ -48,8 +48,9 @@ pub(crate) fn begin_exact_imports(state: &mut impl State, shard: AnyShard) -> Re
     Ok(())
 }
 
-/// Returns whether a shard has switched to exact imports.
-pub(crate) fn has_exact_imports(view: &impl View, shard: AnyShard) -> Result<bool, Fatal> {
+/// Returns whether a shard has switched to exact imports. It is not for programs.
+#[doc(hidden)]
+pub fn has_exact_imports(view: &impl View, shard: AnyShard) -> Result<bool, Fatal> {
     Ok(Meta::read(view, shard)?.has_version_14)
 }
 

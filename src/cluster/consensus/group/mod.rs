@@ -305,8 +305,13 @@ impl Group {
     /// Appends a command to the log and returns the state machine's reply once it is applied here, which is
     /// after a majority has it on disk. The error says whether the command may still take effect.
     pub async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Bytes, Error> {
-        trace::enter(Phase::Queue);
         self.rules.admit(&command, self.cluster_version())?;
+        self.propose_admitted(command, deadline).await
+    }
+
+    /// Works as [`Self::propose`], for a caller that has done what [`Rules::admit`] does.
+    pub(crate) async fn propose_admitted(&self, command: Bytes, deadline: Instant) -> Result<Bytes, Error> {
+        trace::enter(Phase::Queue);
         // A leader that has lost its quorum rejects writes whose outcome it could only leave in doubt.
         if self.liveness.lost_quorum(self) {
             return Err(Error::NotLeader { leader: None });

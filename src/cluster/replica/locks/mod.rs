@@ -25,13 +25,14 @@ use std::{
 use parking_lot::Mutex;
 use quoring_api::{
     changes::END_OF_ROW,
-    command::{Columns, Names, Query, RowSet},
+    command::{Columns, Names, RowSet, Write},
     ids::{KeyRange, Position},
     transaction::TxnId,
 };
 use quoring_core::shard::{
     intent::{Lock, TableFilter},
     ranges::{Range, RangeIntent},
+    request::Query,
     txn::TxnEvent,
 };
 use tokio::time::Instant;
@@ -194,14 +195,19 @@ impl Locks {
     }
 
     fn find<T>(&self, query: &Query, take: fn(&str, &mut Held) -> T) -> Vec<T> {
+        let of_writes =
+            |writes: &[Write]| self.find_rows(writes.iter().map(|write| write.row.as_str()), take);
         let (tables, from, to, prefix) = match query {
             Query::Cell { row, .. }
             | Query::Row { row, .. }
             | Query::Columns(Columns { row, .. })
             | Query::Lock { row, .. } => return self.find_rows([row.as_str()], take),
-            Query::Snapshot(writes) => {
-                return self.find_rows(writes.iter().map(|write| write.row.as_str()), take);
+            Query::Snapshot { writes, .. } => return of_writes(writes),
+            Query::Read(read) => return of_writes(&read.writes),
+            Query::Confirm(confirm) => {
+                return self.find_rows(confirm.cells.iter().map(|[row, ..]| row.as_str()), take);
             }
+            Query::Consul(_) | Query::Etcd(_) | Query::Keyspaces | Query::Retentions => return Vec::new(),
             // A count that missed an acknowledged transaction would give its room to the next write.
             Query::Usage { rows, .. } => match &rows[..] {
                 [RowSet { tables: Names::One(table), .. }] => (TableFilter::of(table), "", None, ""),
@@ -236,11 +242,6 @@ impl Locks {
             .filter(|(_, held)| held.tables.meets(tables))
             .map(|(name, held)| take(name, held))
             .collect()
-    }
-
-    /// Works as [`Self::before`], for a query of these rows.
-    pub(super) fn before_rows<'r>(&self, rows: impl IntoIterator<Item = &'r str>) -> Vec<Release> {
-        self.find_rows(rows, |_, held| held.release())
     }
 
     fn find_rows<'r, T>(

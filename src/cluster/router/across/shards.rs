@@ -8,10 +8,7 @@ use quoring_api::{
     error::Error,
     ids::{GroupId, KeyRange},
 };
-use quoring_core::{
-    additions::AnyQuery,
-    ring::map::{ClusterMap, IndexedMap},
-};
+use quoring_core::ring::map::{ClusterMap, IndexedMap};
 use tokio::time::Instant;
 
 use crate::{
@@ -116,9 +113,9 @@ impl Shards for Router {
         consistency: Consistency,
         deadline: Instant,
     ) -> impl Future<Output = Result<(QueryResponse, Option<Covered>), Error>> + Send {
-        self.send_query(target, AnyQuery::Released(query), consistency, deadline).map(|answer| {
+        self.send_query(target, query.into(), consistency, deadline).map(|answer| {
             let (response, covered) = answer?;
-            Ok((response.released()?.without_leases(), covered))
+            Ok((response.plain()?.without_leases(), covered))
         })
     }
 }

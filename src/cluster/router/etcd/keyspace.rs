@@ -7,25 +7,23 @@ use std::sync::{
 
 use quoring_api::{
     error::Error,
-    format::{self, ClusterVersion},
+    format::ClusterVersion,
     ids::{GroupId, KeyRange},
 };
 use quoring_core::{
-    additions::{
-        AddedProposal, AddedQuery, AddedReply, AddedResult, AnyProposal, AnyQuery, AnyReply, AnyResult,
-    },
     shard::etcd::{self, Answer, Change, Op, Question, Read, Refusal, Status, Txn, Write},
+    shard::request::{self, EtcdRules, Query, Request, Response},
 };
 use tokio::time::Instant;
 
 use crate::cluster::{
     router::{
         etcd_cache::feed::Failure,
-        requests::{ShardReply, ShardRequest, Target},
+        requests::{ShardRequest, Target},
         shard_ref::ShardRef,
         state::Router,
     },
-    rpc::shard::{Consistency, UNEXPECTED_REPLY, decode_any_reply},
+    rpc::shard::{Consistency, UNEXPECTED_REPLY},
 };
 
 /// A keyspace, as one node reaches it. It is cheap to clone.
@@ -149,15 +147,15 @@ impl Keyspace {
         };
         let write = Write::new(&self.name, room_bytes, change);
         let is_wide = self.router.0.links.cluster_version() >= Some(ClusterVersion::TENANTS);
-        let proposal = if is_wide { AddedProposal::WideEtcd(write) } else { AddedProposal::Etcd(write) };
-        kind(format::encode_plain(&<AnyProposal>::Added(proposal), &[]).into())
+        kind(
+            Request::Etcd { write, rules: if is_wide { EtcdRules::Wide } else { EtcdRules::First } }.encode(),
+        )
     }
 
     async fn propose(&self, request: &ShardRequest, deadline: Instant) -> Result<Answer, Failure> {
         let (row, began) = (etcd::row(&self.name), Instant::now());
-        while let ShardReply::Command(reply, _) =
-            self.router.attempt(ShardRef::Row(&row), request, deadline).await?
-            && let (AnyReply::Added(AddedReply::Etcd(answer)), _) = decode_any_reply(&reply)?
+        while let (Response::Etcd(answer), _) =
+            self.router.attempt(ShardRef::Row(&row), request, deadline).await?.into_response()?
         {
             if !matches!(answer, Err(Refusal::EntryFull)) {
                 return Ok(self.note(answer?));
@@ -176,10 +174,10 @@ impl Keyspace {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<Answer, Failure> {
-        let query = AnyQuery::Added(AddedQuery::Etcd(Read::new(&self.name, room_bytes, question)));
+        let query = Query::Etcd(Read::new(&self.name, room_bytes, question));
         let row = etcd::row(&self.name);
         match self.router.send_query(Target::Row(&row), query, consistency, deadline).await?.0.result {
-            AnyResult::Added(AddedResult::Etcd(answer)) => Ok(self.note(answer?)),
+            request::Answer::Etcd(answer) => Ok(self.note(answer?)),
             _ => Err(unexpected().into()),
         }
     }
@@ -217,9 +215,9 @@ impl Router {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<Vec<Status>, Error> {
-        let query = AnyQuery::Added(AddedQuery::Keyspaces);
+        let query = Query::Keyspaces;
         match self.send_query(Target::Shard(group, arc), query, consistency, deadline).await?.0.result {
-            AnyResult::Added(AddedResult::Keyspaces(all)) => Ok(all),
+            request::Answer::Keyspaces(all) => Ok(all),
             _ => Err(unexpected()),
         }
     }
@@ -233,9 +231,9 @@ impl Router {
         if self.0.links.cluster_version() < Some(ClusterVersion::TENANTS) {
             return Ok(Vec::new());
         }
-        let query = AnyQuery::Added(AddedQuery::Retentions);
+        let query = Query::Retentions;
         match Box::pin(self.send_query(shard, query, Consistency::Linearizable, deadline)).await?.0.result {
-            AnyResult::Added(AddedResult::Retentions(all)) => Ok(all),
+            request::Answer::Retentions(all) => Ok(all),
             _ => Err(unexpected()),
         }
     }

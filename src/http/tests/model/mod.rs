@@ -19,12 +19,12 @@ use quoring_api::{
     transaction::Step,
 };
 use quoring_core::{
-    additions::{self, AnyProposal},
     config::{Partitioner, Settings},
     ring::{
         map::{ClusterMap, IndexedMap, Shard, sample::MapBuilder},
         partitioner,
     },
+    shard::request::{self, Answer, Answered, Request, Response},
     shard::{
         self, consul,
         machine::CommandRun,
@@ -259,9 +259,10 @@ impl Model {
                 return Ok(Some((reply, None)));
             }
             let positions: Vec<_> = command.writes.iter().map(|write| state.position(&write.row)).collect();
-            let reply =
-                state.propose(&positions, AnyProposal::Released(Proposal::Command(command.clone())))?;
-            let reply = (reply.0.into_released().unwrap(), reply.1);
+            let reply = crate::cluster::router::across::txn::plain_reply(
+                state.propose(&positions, Proposal::Command(command.clone()).into())?,
+            )
+            .unwrap();
             Ok((reply.0 != Reply::Locked).then_some(reply))
         };
         self.when_unlocked(deadline, attempt).await.inspect(|_| self.2.changed.notify_waiters())
@@ -301,15 +302,15 @@ impl Model {
         step: Step,
         extension: shard::ranges::Extension,
         deadline: Instant,
-    ) -> Result<(additions::AnyReply, Option<Covered>), Error> {
+    ) -> Result<(Response, Option<Covered>), Error> {
         let may_wait = !matches!(step, Step::Prepare { age_ms: None, .. });
         let attempt = |state: &mut State| {
             // The other steps come in the background, at any time.
             state.proposals += usize::from(!step.is_repeatable());
             let (first, last) = extension.span(&step, state.real.as_ref().unwrap().partitioner());
             let reply =
-                state.propose(&[first, last], additions::step_proposal(step.clone(), extension.clone()))?;
-            Ok((reply.0.released() != Ok(&Reply::Locked) || !may_wait).then_some(reply))
+                state.propose(&[first, last], Request::step(step.clone(), extension.clone(), None))?;
+            Ok((reply.0 != Response::Plain(Reply::Locked) || !may_wait).then_some(reply))
         };
         self.when_unlocked(deadline, attempt).await.inspect(|_| {
             self.2.stepped.notify_waiters();
@@ -320,26 +321,26 @@ impl Model {
     pub(crate) async fn send_query(
         &self,
         target: Target<'_>,
-        query: additions::AnyQuery,
+        query: request::Query,
         consistency: Consistency,
         deadline: Instant,
-    ) -> Result<(QueryResponse<additions::AnyResult>, Option<Covered>), Error> {
-        if let (Err(_), Target::Shard(group, key_range)) = (query.released(), target) {
+    ) -> Result<(QueryResponse<Answer>, Option<Covered>), Error> {
+        if let (Some(_), Target::Shard(group, key_range)) = (query.facts(None).since, target) {
             self.begin().await;
             let mut state = self.0.lock();
             state.check_fault(group)?;
-            // An added query goes by the shard's time, which its leader would commit first.
+            // Such a query goes by the shard's time, which its leader would commit first.
             state.apply(group, Proposal::Command(Command { writes: Vec::new(), idempotency_key: None }));
-            let reading =
-                additions::read(&state.groups[&group], state.shard(group), key_range, &query, state.now);
-            let additions::AnyReading { result, version, is_settled, .. } =
-                reading.unwrap().ok_or_else(|| state.wrong_shard())?;
+            let answered =
+                query.answer(&state.groups[&group], state.shard(group).into(), key_range, state.now);
+            let Answered { answer, version, is_settled, .. } =
+                answered.unwrap().ok_or_else(|| state.wrong_shard())?;
             return Ok((
-                QueryResponse { result, as_of: None },
+                QueryResponse { result: answer, as_of: None },
                 Some(Covered { key_range, version, is_settled }),
             ));
         }
-        let query = query.into_released().unwrap();
+        let query: Query = postcard::from_bytes(&postcard::to_stdvec(&query).unwrap()).unwrap();
         let is_stale = consistency == Consistency::Stale;
         let attempt = |state: &mut State| {
             let (group, key_range) = match target {
@@ -357,7 +358,7 @@ impl Model {
                 query::read(keys, state.shard(group), key_range, &query, state.now).unwrap().unwrap();
             let as_of = self.1.moment().before(STALENESS_MS).filter(|_| is_stale);
             let reply = (
-                QueryResponse { result: additions::AnyResult::Released(result), as_of },
+                QueryResponse { result: Answer::Plain(result), as_of },
                 Some(Covered { key_range, version, is_settled }),
             );
             let locks = || shard::intent::open_transactions(keys, state.shard(group)).unwrap().0;
@@ -374,7 +375,7 @@ impl Model {
         loop {
             let changed = self.2.changed.notified();
             let reply = self.when_unlocked(deadline, attempt).await?;
-            let is_empty = matches!(reply.0.result.released(), Ok(QueryResult::Changes(ChangeReply::Page(page))) if page.changes.is_empty());
+            let is_empty = matches!(&reply.0.result, Answer::Plain(QueryResult::Changes(ChangeReply::Page(page))) if page.changes.is_empty());
             let until = spare_ms
                 .filter(|_| is_empty)
                 .map(|ms| deadline - std::time::Duration::from_millis(ms.into()));
@@ -396,11 +397,9 @@ impl Model {
         let (group, _) = state.shard_at(&[position])?;
         state.check_fault(group)?;
         state.proposals += 1;
-        let reply = state.apply_any(group, AnyProposal::Added(additions::AddedProposal::Consul(write)));
+        let response = state.apply_any(group, Request::Consul(write));
         self.2.changed.notify_waiters();
-        let Err(additions::AddedReply::Consul(answer)) = reply.into_released() else {
-            panic!("another reply")
-        };
+        let Response::Consul(answer) = response else { panic!("another response") };
         Ok(answer)
     }
 
@@ -410,12 +409,13 @@ impl Model {
         let position = state.position(&consul::row(&read.datacenter));
         let (group, arc) = state.shard_at(&[position])?;
         state.check_fault(group)?;
-        let query = additions::AnyQuery::Added(additions::AddedQuery::Consul(read));
-        let reading = additions::read(&state.groups[&group], state.shard(group), arc, &query, state.now);
-        let Err(additions::AddedResult::Consul(answer)) = reading.unwrap().unwrap().result.into_released()
-        else {
-            panic!("another result")
-        };
+        let answered = request::Query::Consul(read).answer(
+            &state.groups[&group],
+            state.shard(group).into(),
+            arc,
+            state.now,
+        );
+        let Answer::Consul(answer) = answered.unwrap().unwrap().answer else { panic!("another answer") };
         Ok(answer)
     }
 
@@ -472,8 +472,8 @@ impl State {
     fn propose(
         &mut self,
         positions: &[Position],
-        proposal: AnyProposal,
-    ) -> Result<(additions::AnyReply, Option<Covered>), Error> {
+        proposal: Request,
+    ) -> Result<(Response, Option<Covered>), Error> {
         let (group, key_range) = self.shard_at(positions)?;
         self.check_fault(group)?;
         let reply = self.apply_any(group, proposal);
@@ -482,19 +482,20 @@ impl State {
     }
 
     fn apply(&mut self, group: GroupId, proposal: Proposal) -> Reply {
-        self.apply_any(group, AnyProposal::Released(proposal)).into_released().unwrap()
+        crate::cluster::router::across::txn::plain_reply((self.apply_any(group, proposal.into()), None))
+            .unwrap()
+            .0
     }
 
-    fn apply_any(&mut self, group: GroupId, proposal: AnyProposal) -> additions::AnyReply {
+    fn apply_any(&mut self, group: GroupId, proposal: Request) -> Response {
         let (mut run, mut changed) = (CommandRun::new(self.shard(group)), Overlay::new(&self.groups[&group]));
-        for switch in [additions::AddedProposal::Revise, additions::AddedProposal::ExactImports] {
-            if self.real.as_ref().is_some_and(|map| map.settings.version >= switch.since()) {
-                let switch = <AnyProposal>::Added(switch);
-                additions::apply_proposal(&mut run, &mut changed, switch, self.now.into()).unwrap();
+        for switch in [request::Borrowed::Revise, Request::ExactImports] {
+            let since = switch.facts(Default::default()).since;
+            if self.real.as_ref().is_some_and(|map| map.settings.version >= since) {
+                switch.apply(&mut run, &mut changed, self.now.into()).unwrap();
             }
         }
-        let (reply, _) =
-            additions::apply_proposal(&mut run, &mut changed, proposal, self.now.into()).unwrap();
+        let (reply, _) = proposal.apply(&mut run, &mut changed, self.now.into()).unwrap();
         run.finish(&mut changed);
         let writes = changed.into_writes();
         self.commit(group, writes);

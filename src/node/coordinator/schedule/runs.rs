@@ -8,8 +8,8 @@ use std::{sync::Arc, time::Duration};
 
 use quoring_api::{bodies::diagnosis::Severity, error::Error};
 use quoring_core::{
-    additions::{AddedCommand, AnyCommand},
     config::{BackupPolicy, Schedule},
+    coordinator::logged::{AddedCommand, AnyCommand},
     coordinator::{
         backups::{Backups, Job, JobState, chains::Name},
         recovery::NUMBER_JUMP,

@@ -12,11 +12,11 @@ use quoring_api::{
     ids::{GroupId, KeyRange, Position},
 };
 use quoring_core::{
-    additions::{AddedProposal, AnyProposal},
     shard::names::{
         self, MAX_INDEX_STEP_CELLS,
         preparation::{self, Preparation},
     },
+    shard::request::Request,
 };
 use tokio::time::Instant;
 
@@ -25,12 +25,9 @@ use super::{
     runner::{Job, Led, Pace, step_deadline},
 };
 use crate::{
-    cluster::{
-        replica::{
-            ShardReplica,
-            shard::{WantedSplit, unavailable},
-        },
-        rpc,
+    cluster::replica::{
+        ShardReplica,
+        shard::{WantedSplit, unavailable},
     },
     node::{
         state::Node,
@@ -86,8 +83,8 @@ impl Job for PrepareChild {
             return Ok(false);
         }
         let step =
-            AddedProposal::PrepareSplit { at: goal(&shard.group)?, max_entries: MAX_INDEX_STEP_CELLS as u32 };
-        let step = rpc::encode(&<AnyProposal>::Added(step));
+            Request::PrepareSplit { at: goal(&shard.group)?, max_entries: MAX_INDEX_STEP_CELLS as u32 };
+        let step = step.encode();
         let steps = self.begin_round(shard.group.holds().stored_names.load(Relaxed));
         try_join_all((0..steps).map(|_| shard.group.propose(step.clone(), step_deadline()))).await?;
         Ok(true)

@@ -30,7 +30,7 @@ pub(super) fn change_work(key: &[u8]) -> u64 {
 
 /// The limits by which a write is judged. Its log entry names them, so that a replay has the same outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Rules {
+pub enum Rules {
     /// Those of cluster version 12.
     First,
     /// A keyspace has more leases, its tombstones refuse no write, and it stores the goal of its sweep.

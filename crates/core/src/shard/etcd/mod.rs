@@ -30,7 +30,7 @@
 mod answer;
 mod apply;
 mod copy;
-mod draft;
+pub(super) mod draft;
 mod export;
 mod form;
 mod history;

@@ -41,7 +41,7 @@ pub use self::{
     walk::is_timer,
 };
 pub(super) use self::{
-    notes::{add_note, add_notes, find_leased_tables, note_leased_table},
+    notes::{Subject, add_note, add_notes, find_leased_tables, note_leased_table},
     ops::{LeaseCells, Rejection},
     pause::{renewed, resume_after_merge},
     renewal::passed_lock,

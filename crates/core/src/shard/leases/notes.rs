@@ -6,7 +6,7 @@
 use std::ops::ControlFlow;
 
 use quoring_api::{
-    command::{Cell, Columns, Query, QueryResult, ScannedRow},
+    command::{Cell, QueryResult, ScannedRow, Write},
     ids::{KeyRange, Position},
     lease::LEASE_TABLE,
     names::NameItem,
@@ -78,12 +78,32 @@ pub(in crate::shard) fn add_note(
     Ok(())
 }
 
+/// What a query of cells is about.
+#[derive(Clone, Copy)]
+pub(in crate::shard) enum Subject<'q> {
+    Cell {
+        table: &'q str,
+        row: &'q str,
+        column: &'q str,
+    },
+    Row {
+        table: &'q str,
+        row: &'q str,
+    },
+    /// The lock in this row.
+    Lock(&'q str),
+    Writes(&'q [Write]),
+    /// The rows of this table in the query's arc.
+    List(&'q str),
+    Arc(KeyRange),
+}
+
 /// Adds the notes to all cells that a query has found by their names or in a list.
 pub(in crate::shard) fn add_notes(
     view: &(impl View + ?Sized),
     shard: AnyShard,
     revised: Revised,
-    query: &Query,
+    subject: Subject<'_>,
     result: &mut QueryResult,
 ) -> Result<(), Fatal> {
     if revised.leased_tables == 0 {
@@ -98,20 +118,19 @@ pub(in crate::shard) fn add_notes(
     let in_list = |table: &str, ScannedRow { position, row, columns, .. }: &mut ScannedRow| {
         in_row(table, row, Position(*position), columns)
     };
-    match (query, result) {
-        (Query::Cell { table, row, column }, QueryResult::Cell(cell)) => {
+    match (subject, result) {
+        (Subject::Cell { table, row, column }, QueryResult::Cell(cell)) => {
             add_note(view, revised, position(row), [table, row, column], cell)
         }
-        (Query::Row { table, row }, QueryResult::Row(columns))
-        | (Query::Columns(Columns { table, row, .. }), QueryResult::Columns { columns, .. }) => {
+        (Subject::Row { table, row }, QueryResult::Row(columns) | QueryResult::Columns { columns, .. }) => {
             in_row(table, row, position(row), columns)
         }
-        (Query::Scan(scan), QueryResult::Rows { rows, .. }) => {
-            rows.iter_mut().try_for_each(|row| in_list(&scan.table, row))
+        (Subject::List(table), QueryResult::Rows { rows, .. }) => {
+            rows.iter_mut().try_for_each(|row| in_list(table, row))
         }
-        (Query::Names(scan), QueryResult::Names(page)) => {
+        (Subject::List(table), QueryResult::Names(page)) => {
             page.items.iter_mut().try_for_each(|item| match item {
-                NameItem::Row(row) => in_list(&scan.table, row),
+                NameItem::Row(row) => in_list(table, row),
                 NameItem::Prefix(_) => Ok(()),
             })
         }

@@ -10,10 +10,7 @@ use quoring_api::{
     ids::{KeyRange, Position},
     transaction::{Step, StepReply, TxnId},
 };
-use quoring_core::{
-    additions::{AddedReply, AnyReply},
-    shard::ranges::Extension,
-};
+use quoring_core::{shard::ranges::Extension, shard::request::Response};
 use tokio::{
     sync::OwnedSemaphorePermit,
     time::{Instant, sleep},
@@ -139,7 +136,7 @@ async fn send_to_all<T: Clone + Ord + Send + Sync>(
         let send = |Part { rows, arc, .. }| {
             let (step, mut extension) = (step(items[rows.clone()].to_vec()), Extension::default());
             extension.arc = arc;
-            let sent = shards.extended_step(step, extension, Instant::now() + FINISH_STEP_TIMEOUT);
+            let sent = shards.send_step(step, extension, Instant::now() + FINISH_STEP_TIMEOUT);
             async move { (rows, arc, sent.await) }
         };
         let parts = divide(&*shards.require_map()?, &positions, std::mem::take(&mut arcs))?;
@@ -147,8 +144,7 @@ async fn send_to_all<T: Clone + Ord + Send + Sync>(
         while let Some((rows, arc, reply)) = replies.next().await {
             match reply {
                 Ok((
-                    AnyReply::Released(Reply::Step(StepReply::Done))
-                    | AnyReply::Added(AddedReply::Step(StepReply::Done, _)),
+                    Response::Plain(Reply::Step(StepReply::Done)) | Response::Step(StepReply::Done, _),
                     _,
                 )) => {}
                 Ok(_) => result = Err(unexpected()),

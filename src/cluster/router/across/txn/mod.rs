@@ -39,7 +39,7 @@ pub use self::{
 };
 pub(crate) use self::{
     finish::{Locked, conclude, settle_locked},
-    participants::{KeyClaim, released_reply},
+    participants::{KeyClaim, plain_reply},
 };
 use super::batch::WriteError;
 pub use crate::cluster::router::transactions::Transactions;

@@ -2,9 +2,12 @@
 
 use std::{collections::BTreeMap, ops};
 
-use futures_util::future::{BoxFuture, Shared};
+use futures_util::{
+    TryFutureExt as _,
+    future::{BoxFuture, Shared},
+};
 use quoring_api::{
-    command::{Action, Reply, Write, WriteResult},
+    command::{Action, Query as PlainQuery, Reply, Write, WriteResult},
     error::Error,
     ids::{GroupId, KeyRange, Position},
     lease::LEASE_TABLE,
@@ -17,6 +20,7 @@ use quoring_core::{
     shard::{
         leases::layout,
         ranges::{Extension, Found, Range},
+        request::{Answer, Query, Response},
         txn::{is_applied, skip_applied},
     },
 };
@@ -30,7 +34,7 @@ use crate::{
             no_shards,
             transactions::Transactions,
         },
-        rpc::shard::{Covered, UNEXPECTED_REPLY},
+        rpc::shard::{Consistency, Covered, UNEXPECTED_REPLY},
     },
     runtime::memory::Reservation,
 };
@@ -120,6 +124,47 @@ pub trait Participants: Shards + Clone + Send + 'static {
         async { Err(no_extensions()) }
     }
 
+    /// The form of [`Self::extended_step`] that a transaction calls. It is not for programs.
+    #[doc(hidden)]
+    fn send_step(
+        &self,
+        step: Step,
+        extension: Extension,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<(Response, Option<Covered>), Error>> + Send {
+        self.extended_step(step, extension, deadline).map_ok(|(reply, covered)| (reply.into(), covered))
+    }
+
+    /// The form of [`Self::added_query`] that a transaction calls. It is not for programs.
+    #[doc(hidden)]
+    fn send_read(
+        &self,
+        target: Target<'_>,
+        query: Query,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<(Answer, Option<Covered>), Error>> + Send {
+        async move {
+            let query = match query {
+                Query::Snapshot { writes, extension: None } => {
+                    let asked = self.query_covered(
+                        target,
+                        PlainQuery::Snapshot(writes),
+                        Consistency::Linearizable,
+                        deadline,
+                    );
+                    return asked.await.map(|(response, covered)| (Answer::Plain(response.result), covered));
+                }
+                Query::Snapshot { writes, extension: Some(extension) } => {
+                    AddedQuery::Snapshot(writes, extension)
+                }
+                Query::Read(read) => AddedQuery::Read(read),
+                Query::Confirm(confirm) => AddedQuery::Confirm(confirm),
+                _ => return Err(no_extensions()),
+            };
+            self.added_query(target, query, deadline).await.map(|(result, covered)| (result.into(), covered))
+        }
+    }
+
     /// Returns whether the shards confirm reads by journals. It is not for programs.
     #[doc(hidden)]
     fn has_journals(&self) -> bool {
@@ -138,10 +183,11 @@ fn no_extensions() -> Error {
 }
 
 /// Returns the reply to a step without an extension.
-pub(crate) fn released_reply(
-    (reply, covered): (AnyReply, Option<Covered>),
+pub(crate) fn plain_reply(
+    (response, covered): (Response, Option<Covered>),
 ) -> Result<(Reply, Option<Covered>), Error> {
-    Ok((reply.into_released().map_err(|_| Error::Unknown(UNEXPECTED_REPLY.into()))?, covered))
+    let Response::Plain(reply) = response else { return Err(Error::Unknown(UNEXPECTED_REPLY.into())) };
+    Ok((reply, covered))
 }
 
 /// The rows of a transaction in ring order, except for those that [come last](comes_last), and its ranges.

@@ -8,12 +8,12 @@
 
 use futures_util::future::join_all;
 use quoring_api::{
-    command::{Query, QueryResult, WriteResult},
+    command::{QueryResult, WriteResult},
     error::Error,
     transaction::{Evaluated, Others, Size, Step, TxnId},
 };
 use quoring_core::{
-    additions::{AddedQuery, AddedResult, AnyResult},
+    shard::request::{self, Query},
     shard::{
         ranges::{Extension, Found, MAX_UNPREVIEWED_BYTES},
         reads::{self, Answer, Confirm, Ticket},
@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use super::participants::{ExtendedDecision, Part, Participants, Rows};
 use crate::cluster::{
     router::{Target, across::MAX_PARALLEL_SHARDS},
-    rpc::shard::{Consistency, Covered},
+    rpc::shard::Covered,
 };
 
 /// The rounds of reads after which a transaction locks its cells instead.
@@ -140,7 +140,7 @@ impl<S: Participants> Reader<'_, S> {
     ) -> Result<(Evaluated, Found, Proof, Option<Covered>), Miss> {
         let (result, covered) = self.ask(part).await?;
         let (rows, found) = match result {
-            AnyResult::Added(AddedResult::Read(answer)) => {
+            request::Answer::Read(answer) => {
                 return match *answer {
                     Answer::Read(rows, found, ticket) => Ok((rows, found, Proof::Ticket(ticket), covered)),
                     Answer::Large => Err(Miss::NeedsMemory),
@@ -152,14 +152,14 @@ impl<S: Participants> Reader<'_, S> {
                     }
                 };
             }
-            AnyResult::Released(QueryResult::Snapshot(Some(rows))) => (rows, Found::default()),
-            AnyResult::Added(AddedResult::Snapshot(Some(read))) => *read,
+            request::Answer::Plain(QueryResult::Snapshot(Some(rows))) => (rows, Found::default()),
+            request::Answer::Snapshot(Some(read)) => *read,
             _ => return Err(Miss::Busy),
         };
         Ok((rows.evaluated, found, Proof::Fingerprint(rows.fingerprint), covered))
     }
 
-    async fn ask(&self, part: &Part) -> Result<(AnyResult, Option<Covered>), Error> {
+    async fn ask(&self, part: &Part) -> Result<(request::Answer, Option<Covered>), Error> {
         let Self { shards, rows, deadline, .. } = *self;
         let (target, writes) =
             (Target::Shard(part.group, part.key_range), rows.writes[part.rows.clone()].to_vec());
@@ -167,16 +167,11 @@ impl<S: Participants> Reader<'_, S> {
             let share = MAX_UNPREVIEWED_BYTES * writes.len() / rows.writes.len().max(1);
             let max_bytes = if self.has_memory { u64::MAX } else { share as u64 };
             let (extension, needs_ticket) = (rows.extension(part), self.parts.len() > 1);
-            AddedQuery::Read(reads::Read { writes, extension, max_bytes, needs_ticket }.into())
-        } else if part.arc.is_some() {
-            AddedQuery::Snapshot(writes, rows.extension(part).into())
+            Query::Read(reads::Read { writes, extension, max_bytes, needs_ticket }.into())
         } else {
-            let asked =
-                shards.query_covered(target, Query::Snapshot(writes), Consistency::Linearizable, deadline);
-            let (response, covered) = Box::pin(asked).await?;
-            return Ok((AnyResult::Released(response.result), covered));
+            Query::Snapshot { writes, extension: part.arc.map(|_| rows.extension(part).into()) }
         };
-        shards.added_query(target, query, deadline).await
+        shards.send_read(target, query, deadline).await
     }
 
     /// Until a step has had an arc, a shard takes every intent for one in the range. This step locks nothing.
@@ -186,7 +181,7 @@ impl<S: Participants> Reader<'_, S> {
         extension.arc = part.arc;
         let step = Step::Commit { id, writes: Vec::new(), others: Others::default(), idempotency_key: None };
         // The next read reports a shard that is down.
-        let _ = self.shards.extended_step(step, extension, self.deadline).await;
+        let _ = self.shards.send_step(step, extension, self.deadline).await;
     }
 
     async fn confirm_all(&self, proofs: &[Proof]) -> Result<bool, Error> {
@@ -207,9 +202,9 @@ impl<S: Participants> Reader<'_, S> {
         let Proof::Ticket(ticket) = proof else { return Ok(false) };
         let ranges = part.arc.map(|_| self.rows.ranges.clone()).unwrap_or_default();
         let query =
-            AddedQuery::Confirm(Confirm::new(*ticket, &self.rows.writes[part.rows.clone()], ranges).into());
+            Query::Confirm(Confirm::new(*ticket, &self.rows.writes[part.rows.clone()], ranges).into());
         let (result, _) =
-            self.shards.added_query(Target::Shard(part.group, part.key_range), query, self.deadline).await?;
-        Ok(matches!(result, AnyResult::Added(AddedResult::Confirmed(true))))
+            self.shards.send_read(Target::Shard(part.group, part.key_range), query, self.deadline).await?;
+        Ok(matches!(result, request::Answer::Confirmed(true)))
     }
 }

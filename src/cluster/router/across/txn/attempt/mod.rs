@@ -34,7 +34,7 @@ use quoring_api::{
     transaction::{Evaluated, Others, Size, Step, StepReply, TxnId},
 };
 use quoring_core::{
-    additions::{AddedReply, AnyReply},
+    shard::request::Response,
     shard::{
         ranges::{Extension, Found, ReadStep},
         txn::{is_applied, is_failed_condition},
@@ -309,11 +309,9 @@ impl<'a, S: Participants> Attempt<'a, S> {
     }
 
     async fn step(&self, step: Step, extension: Extension) -> Result<Answer, Error> {
-        match self.shards.extended_step(step, extension, self.deadline).await? {
-            (AnyReply::Released(reply), covered) => Ok((reply, Found::default(), covered)),
-            (AnyReply::Added(AddedReply::Step(reply, found)), covered) => {
-                Ok((Reply::Step(reply), found, covered))
-            }
+        match self.shards.send_step(step, extension, self.deadline).await? {
+            (Response::Plain(reply), covered) => Ok((reply, Found::default(), covered)),
+            (Response::Step(reply, found), covered) => Ok((Reply::Step(reply), found, covered)),
             _ => Err(Error::Unknown(UNEXPECTED_REPLY.into())),
         }
     }

@@ -1,0 +1,92 @@
+//! The commands of the coordinators' log. A program may match on [`Command`] without a wildcard, so each new
+//! command is appended to [`AddedCommand`].
+
+use quoring_api::{command::Timestamp, format::ClusterVersion};
+use serde::{Deserialize, Serialize};
+
+pub use super::extended::Extended;
+use super::{
+    backups::Job,
+    command::{self, Command},
+    state::{self, Changed},
+};
+use crate::config::{Settings, WithOptions};
+
+/// Any entry of the coordinators' log.
+pub type AnyCommand = Extended<Command, AddedCommand>;
+
+/// The entries of the coordinators' log that [`Command`] lacks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum AddedCommand {
+    /// Removes the backup job with this id, which has ended, from the list.
+    ForgetBackup(String),
+    /// Replaces the settings with this revision, also the partitioner, unless the restore has begun.
+    AdoptSettings(u64, Box<Settings>),
+    /// Records a job of the schedule, unless its plan is outdated.
+    BeginScheduledBackup {
+        job: Box<Job>,
+        /// The id of the newest scheduled job when this one was planned.
+        after: Option<String>,
+        /// When the schedule was set.
+        since: Timestamp,
+    },
+}
+
+impl AddedCommand {
+    /// Returns the cluster version from which every coordinator can apply it.
+    pub fn since(&self) -> ClusterVersion {
+        match self {
+            Self::ForgetBackup(_) => ClusterVersion::REVISED_RULES,
+            Self::AdoptSettings(..) => ClusterVersion::SERVED_TIME,
+            Self::BeginScheduledBackup { .. } => ClusterVersion::SCHEDULES,
+        }
+    }
+}
+
+/// Applies a command as the coordinators' log has it. `Changed` lists the records to write again.
+pub fn apply_logged(
+    state: &mut state::State,
+    WithOptions { value: command, options }: &WithOptions<AnyCommand>,
+    at: Timestamp,
+) -> (command::Reply, Changed) {
+    match command {
+        Extended::Released(command) => state.execute(command, options, at),
+        Extended::Added(AddedCommand::ForgetBackup(id)) => state.forget_backup(id),
+        Extended::Added(AddedCommand::BeginScheduledBackup { job, after, since }) => {
+            state.begin_scheduled_backup(job, after.as_deref(), *since, at)
+        }
+        Extended::Added(AddedCommand::AdoptSettings(revision, settings)) => {
+            state.adopt_settings(*revision, settings, options)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        coordinator::backups::sample::{JOB, job},
+        fixed_bytes::check_variants,
+        ring::map::sample,
+    };
+
+    #[test]
+    fn added_commands_have_fixed_bytes() {
+        check_variants(&[
+            (AddedCommand::ForgetBackup("i".into()), "00 | 01 'i'"),
+            (
+                AddedCommand::AdoptSettings(3, sample::settings().into()),
+                &format!("01 | 03 | {}", sample::SETTINGS),
+            ),
+            (
+                AddedCommand::BeginScheduledBackup {
+                    job: job().into(),
+                    after: Some("a".into()),
+                    since: Timestamp(3),
+                },
+                &format!("02 | {JOB} | 01 01 'a' | 03"),
+            ),
+        ]);
+    }
+}
