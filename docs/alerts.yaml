@@ -255,7 +255,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} client certificates of {{ $labels.job }} have opened keyspaces of their own, which share no keys or locks."
-          runbook: Run `quoring status`, which names them. Assign or confirm each, as in docs/guide/kubernetes.md#without-tokens.
+          runbook: Run `quoring status`, which names them. Assign or confirm each, as in docs/guide/etcd.md#without-tokens.
 
       - alert: QuoringClientCertificateExpiring
         expr: max by (job) (quoring_client_certificates_expiring) > 0

@@ -18,7 +18,7 @@ TENANTS = ["team-a", "team-b", "team-c"]
 
 
 class EtcdTest(Workplace):
-    page = "kubernetes.md"
+    page = "etcd.md"
 
     def setUp(self) -> None:
         found = subprocess.run([ROOT / ".ci/tools/kubernetes"], capture_output=True, text=True)
@@ -61,7 +61,6 @@ class Etcdctl(EtcdTest):
         self.addCleanup(self.shell, "quoring down")
         self.shell("quoring up --detach --wait")
         self.assertEqual(self.shell(self.guide("etcdctl")).split(), ["OK", "a", "b"])
-        self.page = "etcd.md"
         self.assertIn('"version":"2","value":"Yg=="', self.shell(self.guide("json")))
 
     def read(self, etcdctl: str) -> dict[str, Any]:
@@ -128,7 +127,6 @@ class Etcdctl(EtcdTest):
         self.execute(*command)
         self.assertEqual([kv.get("lease") for kv in self.read(here)["kvs"]], [None, int(lease, 16), None])
         self.assertEqual(self.read(here)["kvs"], originals)
-        self.page = "etcd.md"
         self.assertEqual(self.shell(f"{self.guide('password')}{here} get a").split(), ["OK", "a", "b"])
 
 

@@ -1,4 +1,4 @@
-//! etcd's v3 API (docs/guide/kubernetes.md). The rules of a keyspace are those of
+//! etcd's v3 API (docs/guide/etcd.md). The rules of a keyspace are those of
 //! [`quoring_core::shard::etcd`].
 //!
 //! The path of a call: `service` admits it to its keyspace's `share` of the node, `inbox` and `requests` read
