@@ -1,4 +1,4 @@
-//! Placement at scale, as in the table of docs/internals/measurements.md: `cargo bench --bench placement`.
+//! Placement at scale: `cargo bench --bench placement`.
 //!
 //! For each size, all shards are placed on the workers with three replicas each, then one worker joins, then
 //! another one leaves. Balance is the maximum number of replicas per worker over the average. Moved is the
