@@ -2,6 +2,7 @@
 
 use std::{fs, os::unix::fs::FileExt as _};
 
+use quoring_core::coordinator::backups::chains::Name;
 use rand::Rng as _;
 use serde_json::{Value, json};
 
@@ -112,7 +113,12 @@ async fn a_chain_stays_while_its_successor_is_damaged() {
         }
         status["prune_error"].to_string().contains("no longer verifies")
     };
-    schedules::until(&cluster, "the pruning is held back", damage_closed_chains).await;
+    let status = schedules::until(&cluster, "the pruning is held back", damage_closed_chains).await;
+    let stored = schedules::stored(&to);
+    let error = status["prune_error"].as_str().unwrap();
+    let successor = error.split(' ').find_map(Name::parse).expect("the error names the damaged backup");
+    let older: Vec<_> = stored.iter().filter(|name| name.chain < successor.chain).collect();
+    assert!(older.first().is_some_and(|base| base.index() == 0), "{error}, and there are only {stored:?}");
 }
 
 /// The log from before the split has the writes of both halves, so it follows the size of both.
