@@ -1,15 +1,11 @@
 //! The comparison of docs/reference/benchmarks.md by one command: `cargo bench --bench cluster`.
 //!
 //! Rounds alternate between three members of etcd, a cluster of three coordinators and three workers, and
-//! one of three nodes with both roles; ZooKeeper, Consul and the `floor` join on request. One
-//! system runs at a time, from an empty directory; the order alternates too. In each round every load runs
-//! on each system through `quoring bench`. The results are medians over the rounds, and their ratios.
-//! `--outages` measures instead how long writers are blocked when a leader fails or stops, and `--growth`
-//! the cost of Quoring as shards, values and data grow. `--applications` compares lists, transactions and
-//! counters with etcd's, and `--watches` does so for watches, locks and leases. `--consul` compares Consul's
-//! API with Consul. `--scaling` measures what six more nodes gain, and `--soak` whether a long load changes
-//! throughput or memory. `--apart` compares with etcd across a slow network, and with slow syncs.
-//! `--kubernetes` sends the calls of kube-apiserver to etcd and to Quoring.
+//! one of three nodes with both roles; ZooKeeper and Consul join on request. One system runs at a time, from
+//! an empty directory; the order alternates too. In each round every load runs on each system through
+//! `quoring bench`. The results are medians over the rounds, and their ratios.
+//!
+//! Options such as `--outages` and `--kubernetes` measure something else. benches/README.md lists them.
 
 #![allow(missing_docs)]
 
@@ -17,9 +13,9 @@ mod apart;
 mod applications;
 mod consul;
 mod etcd;
-mod floor;
 mod growth;
 mod handshakes;
+mod kubernetes;
 mod loads;
 mod members;
 mod outage;
@@ -61,12 +57,10 @@ const SHARDS: u32 = 3;
 struct Options {
     /// What to compare: quoring has six processes, serve has three with both roles; each has as many shards
     /// as cluster.toml, or one, as etcd has, as quoring-1 and serve-1, or any number, as serve-32; etcd may
-    /// be left out where there is none. Only if named: floor, the least that such a system costs on this
-    /// machine; answer, forward and copy, which are its first steps; secure, which is serve with TLS and
-    /// tokens; folders, which is serve with that partitioner; zookeeper, which needs Debian's package of that
-    /// name; and consul, which needs $CONSUL or a consul in $PATH. NAME@BINARY runs Quoring from another
-    /// binary. NAME+rust and NAME+leaders load it through the Rust client, the second one straight to the
-    /// leaders
+    /// be left out where there is none. Only if named: secure, which is serve with TLS and tokens; folders,
+    /// which is serve with that partitioner; zookeeper, which needs Debian's package of that name; and
+    /// consul, which needs $CONSUL or a consul in $PATH. NAME@BINARY runs Quoring from another binary.
+    /// NAME+rust and NAME+leaders load it through the Rust client, the second one straight to the leaders
     #[arg(long, value_delimiter = ',', default_value = "etcd,quoring,serve,serve-1")]
     systems: Vec<String>,
     /// Run each load on this build's clusters a second time, with 'Prefer: timing', as NAME+timing
@@ -242,12 +236,8 @@ impl Options {
 }
 
 fn main() -> ExitCode {
-    let arguments: Vec<_> = std::env::args().collect();
-    if arguments.get(1).is_some_and(|argument| argument == floor::ARGUMENT) {
-        return report(floor::run(&arguments[2..]));
-    }
     // A test run over all targets: there is nothing to test here.
-    if !arguments.iter().any(|argument| argument == "--bench") {
+    if !std::env::args().any(|argument| argument == "--bench") {
         return ExitCode::SUCCESS;
     }
     let options = Options::parse();
@@ -357,7 +347,7 @@ fn compare_watches(options: &Options) -> Result<(), Error> {
 
 fn compare_kubernetes(options: &Options) -> Result<(), Error> {
     let etcd = etcd(options)?.ok_or("--kubernetes needs etcd")?;
-    watches::measure_kubernetes(options, &etcd, &serde_json::to_value(versions(options, Some(&etcd))?)?)
+    kubernetes::measure(options, &etcd, &serde_json::to_value(versions(options, Some(&etcd))?)?)
 }
 
 fn compare_consul(options: &Options) -> Result<(), Error> {
@@ -427,9 +417,6 @@ fn start(options: &Options, name: &str, etcd: Option<&Path>, dir: &Path) -> Resu
         Some((kind, number)) => (kind, number.parse().ok()),
         None => (name, Some(SHARDS)),
     };
-    if let (Some(shards), Some(_)) = (shards, floor::last_step(kind)) {
-        return Ok(Box::new(floor::start(kind, dir, shards)?));
-    }
     let (Some(shards), "quoring" | "serve" | "secure" | "folders") = (shards, kind) else {
         return Err(format!("--systems: '{name}' is unknown; --help lists them").into());
     };

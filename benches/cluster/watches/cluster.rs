@@ -24,20 +24,20 @@ const SHAPE: Shape<'_> =
 
 /// The API of a system.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Protocol {
+pub(crate) enum Protocol {
     Etcd,
     Quoring,
 }
 
 /// The address of a node on loopback.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Endpoint {
-    pub(super) protocol: Protocol,
-    pub(super) port: u16,
+pub(crate) struct Endpoint {
+    pub(crate) protocol: Protocol,
+    pub(crate) port: u16,
 }
 
 impl Endpoint {
-    pub(super) async fn connect(self) -> io::Result<TcpStream> {
+    pub(crate) async fn connect(self) -> io::Result<TcpStream> {
         let socket = TcpStream::connect(("127.0.0.1", self.port)).await?;
         socket.set_nodelay(true)?;
         // An orderly close would keep the port for a minute, and the turns together would use up all ports.
@@ -53,29 +53,29 @@ enum Processes {
 }
 
 /// A running system, which is stopped before its directory is removed.
-pub(super) struct Cluster {
-    pub(super) name: &'static str,
+pub(crate) struct Cluster {
+    pub(crate) name: &'static str,
     /// The nodes as they were first started.
-    pub(super) nodes: Vec<Running>,
+    pub(crate) nodes: Vec<Running>,
     processes: RefCell<Processes>,
-    pub(super) dir: TempDir,
+    pub(crate) dir: TempDir,
 }
 
 impl Cluster {
-    pub(super) fn etcd(binary: &Path, parent: &Path) -> Result<Self, Error> {
+    pub(crate) fn etcd(binary: &Path, parent: &Path) -> Result<Self, Error> {
         Self::start(parent, |dir| Ok(Processes::Etcd(etcd::start(binary, dir)?.into())))
     }
 
-    pub(super) fn consul(parent: &Path) -> Result<Self, Error> {
+    pub(crate) fn consul(parent: &Path) -> Result<Self, Error> {
         Self::start(parent, |dir| Ok(Processes::Consul(consul::start(dir)?.into())))
     }
 
-    pub(super) fn quoring(parent: &Path) -> Result<Self, Error> {
+    pub(crate) fn quoring(parent: &Path) -> Result<Self, Error> {
         Self::start(parent, |dir| Ok(Processes::Quoring(Quoring::start(dir, SHAPE)?.into())))
     }
 
     /// Starts etcd and Quoring with the same certificates.
-    pub(super) fn secure_pair(etcd: &Path, parent: &Path, has_one_shard: bool) -> Result<[Self; 2], Error> {
+    pub(crate) fn secure_pair(etcd: &Path, parent: &Path, has_one_shard: bool) -> Result<[Self; 2], Error> {
         let shape = Shape { secure: true, shards: if has_one_shard { 1 } else { SHARDS }, ..SHAPE };
         let quoring = Self::start(parent, |dir| Ok(Processes::Quoring(Quoring::start(dir, shape)?.into())))?;
         let tls = quoring.certificates();
@@ -96,11 +96,11 @@ impl Cluster {
     }
 
     /// Returns the directory with the certificates of a secure cluster of Quoring.
-    pub(super) fn certificates(&self) -> PathBuf {
+    pub(crate) fn certificates(&self) -> PathBuf {
         self.dir.path().join("data/tls")
     }
 
-    pub(super) fn create_keyspace(&self, name: &str) -> Result<(), Error> {
+    pub(crate) fn create_keyspace(&self, name: &str) -> Result<(), Error> {
         match &*self.processes.borrow() {
             Processes::Quoring(quoring) => quoring.create_keyspace(name),
             _ => Err(format!("{} has no keyspaces", self.name).into()),
@@ -108,7 +108,7 @@ impl Cluster {
     }
 
     /// Restarts the nodes that have ended, and returns when the system is healthy.
-    pub(super) fn heal(&self) -> Result<(), Error> {
+    pub(crate) fn heal(&self) -> Result<(), Error> {
         match &mut *self.processes.borrow_mut() {
             Processes::Etcd(members) | Processes::Consul(members) => members.heal(),
             Processes::Quoring(quoring) => quoring.heal(),
@@ -116,7 +116,7 @@ impl Cluster {
     }
 
     /// Returns the process of etcd's leader, or of the node that leads the keyspace `default`.
-    pub(super) fn keyspace_leader(&self) -> Result<u32, Error> {
+    pub(crate) fn keyspace_leader(&self) -> Result<u32, Error> {
         let Processes::Quoring(quoring) = &*self.processes.borrow() else { return self.leader() };
         let (running, state) = (quoring.nodes()?, nodes::cluster(quoring.servers())?);
         let answer = nodes::ask(running[0].port, "GET", "/cluster/keyspaces/default", "")?;
@@ -129,7 +129,7 @@ impl Cluster {
     }
 
     /// Returns the address of a node. Numbers beyond the last node begin at the first again.
-    pub(super) fn endpoint(&self, number: usize) -> Endpoint {
+    pub(crate) fn endpoint(&self, number: usize) -> Endpoint {
         let protocol = match *self.processes.borrow() {
             Processes::Etcd(_) => Protocol::Etcd,
             Processes::Consul(_) | Processes::Quoring(_) => Protocol::Quoring,
@@ -138,7 +138,7 @@ impl Cluster {
     }
 
     /// Returns the process of etcd's leader, or of the node that leads the most shards.
-    pub(super) fn leader(&self) -> Result<u32, Error> {
+    pub(crate) fn leader(&self) -> Result<u32, Error> {
         if let Processes::Etcd(members) = &*self.processes.borrow() {
             return Ok(members.leader()?.pid);
         }

@@ -24,19 +24,19 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// Length of the header before a message: a flag for compression (0: none) and the message's length.
 const FRAME_BYTES: usize = 5;
 
-pub(super) struct Grpc {
+pub(crate) struct Grpc {
     sender: SendRequest<Bytes>,
     scheme: Scheme,
     authority: Authority,
-    pub(super) pings: Option<PingPong>,
+    pub(crate) pings: Option<PingPong>,
 }
 
 impl Grpc {
-    pub(super) async fn connect(endpoint: Endpoint) -> Result<Self, Error> {
+    pub(crate) async fn connect(endpoint: Endpoint) -> Result<Self, Error> {
         Self::over(endpoint.connect().await?, Scheme::HTTP, endpoint.port).await
     }
 
-    pub(super) async fn connect_tls(endpoint: Endpoint, tls: &TlsConnector) -> Result<Self, Error> {
+    pub(crate) async fn connect_tls(endpoint: Endpoint, tls: &TlsConnector) -> Result<Self, Error> {
         let socket = tls.connect("127.0.0.1".try_into()?, endpoint.connect().await?).await?;
         Self::over(Box::new(socket), Scheme::HTTPS, endpoint.port).await
     }
@@ -59,12 +59,12 @@ impl Grpc {
         Ok(Self { sender, scheme, authority: format!("127.0.0.1:{port}").parse()?, pings })
     }
 
-    pub(super) async fn is_open(&self) -> bool {
+    pub(crate) async fn is_open(&self) -> bool {
         self.sender.clone().ready().await.is_ok()
     }
 
     /// Makes a call, and returns its only response.
-    pub(super) async fn call<R: Message + Default>(
+    pub(crate) async fn call<R: Message + Default>(
         &self,
         method: &'static str,
         message: impl Message,
@@ -75,7 +75,7 @@ impl Grpc {
     }
 
     /// Begins a call. Unless the message `is_last`, the call stays open in both directions.
-    pub(super) async fn begin(
+    pub(crate) async fn begin(
         &self,
         method: &'static str,
         message: impl Message,
@@ -111,7 +111,7 @@ impl Grpc {
 }
 
 /// The responses of a call.
-pub(super) struct Responses {
+pub(crate) struct Responses {
     body: RecvStream,
     unread: BytesMut,
     _requests: SendStream<Bytes>,
@@ -135,7 +135,7 @@ impl Responses {
     }
 
     /// Waits for the next message of a stream that should not end.
-    pub(super) async fn next<R: Message + Default>(&mut self) -> Result<R, Error> {
+    pub(crate) async fn next<R: Message + Default>(&mut self) -> Result<R, Error> {
         loop {
             if let Some(message) = self.take() {
                 return Ok(R::decode(message)?);

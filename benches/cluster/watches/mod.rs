@@ -1,26 +1,25 @@
 //! Watches, locks and leases beside etcd: `cargo bench --bench cluster -- --watches`. With
-//! `--consul`, the rows are those of Consul's API, beside Consul. [`kubernetes`] has those of etcd's API.
+//! `--consul`, the rows are those of Consul's API, beside Consul.
 //!
 //! Each row has new clusters, because subscriptions and freed memory outlast their watchers. Both systems
 //! stay up during a row, and take short turns in rotating order. The load comes from this program, so it
 //! must be optimised. It speaks HTTP/1.1 to Quoring and gRPC to etcd, and is otherwise the same for both.
 
 mod client;
-mod cluster;
+pub(crate) mod cluster;
 mod consul;
 mod crowd;
 mod fan_out;
-mod grpc;
+pub(crate) mod grpc;
 mod http1;
 mod idle;
 mod idle_floor;
-mod kubernetes;
 mod latency;
 mod leases;
 mod lock;
 mod puts;
-mod table;
-mod turn;
+pub(crate) mod table;
+pub(crate) mod turn;
 mod watcher;
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
@@ -36,7 +35,7 @@ use crate::{Error, Options, summary::machine};
 const OPEN_FILES: u64 = 20_000;
 
 /// A row: its name for `--only`, and its measurement of the other system and Quoring.
-type Row = (&'static str, fn(&Plan, &[Cluster; 2]) -> Result<Table, Error>);
+pub(crate) type Row = (&'static str, fn(&Plan, &[Cluster; 2]) -> Result<Table, Error>);
 
 const ROWS: [Row; 7] = [
     ("puts", puts::measure),
@@ -56,29 +55,9 @@ const CONSUL_ROWS: [Row; 5] = [
     ("blocking", consul::blocking),
 ];
 
-const KUBERNETES_ROWS: [Row; 8] = [
-    ("updates", kubernetes::rates::updates),
-    ("gets", kubernetes::rates::gets),
-    ("lists", kubernetes::rates::lists),
-    ("watchers", kubernetes::watchers::measure),
-    ("pause", kubernetes::pause::measure),
-    ("flood", kubernetes::flood::measure),
-    ("idle", kubernetes::idle::measure),
-    ("disk", kubernetes::disk::measure),
-];
-
 pub(crate) fn measure(options: &Options, etcd: &Path, versions: &Value) -> Result<(), Error> {
     let dir = &options.dir;
     measure_rows(options, &ROWS, |_| Ok([Cluster::etcd(etcd, dir)?, Cluster::quoring(dir)?]), versions)
-}
-
-pub(crate) fn measure_kubernetes(options: &Options, etcd: &Path, versions: &Value) -> Result<(), Error> {
-    let start = |row: &str| match row {
-        "idle" => Cluster::secure_pair(etcd, &options.dir, false),
-        "flood" => Cluster::secure_pair(etcd, &options.dir, true),
-        _ => Ok([Cluster::etcd(etcd, &options.dir)?, Cluster::quoring(&options.dir)?]),
-    };
-    measure_rows(options, &KUBERNETES_ROWS, start, versions)
 }
 
 pub(crate) fn measure_consul(options: &Options, versions: &Value) -> Result<(), Error> {
@@ -87,7 +66,7 @@ pub(crate) fn measure_consul(options: &Options, versions: &Value) -> Result<(), 
 }
 
 /// Prints a table for each row. A row that fails does not keep the others from running.
-fn measure_rows(
+pub(crate) fn measure_rows(
     options: &Options,
     rows: &[Row],
     start: impl Fn(&str) -> Result<[Cluster; 2], Error>,

@@ -7,24 +7,24 @@ use serde_json::{Value, json};
 use crate::summary::Spread;
 
 /// The named results of one turn. All turns of a row have the same names in the same order.
-pub(super) type Figures = Vec<(&'static str, f64)>;
+pub(crate) type Figures = Vec<(&'static str, f64)>;
 
 /// A column of a table.
 #[derive(Debug)]
-pub(super) struct Side {
-    pub(super) name: &'static str,
-    pub(super) turns: Vec<Figures>,
+pub(crate) struct Side {
+    pub(crate) name: &'static str,
+    pub(crate) turns: Vec<Figures>,
 }
 
 /// Pairs of sides. The second of each pair is compared with the first, turn by turn.
 #[derive(Debug)]
-pub(super) struct Table {
-    pub(super) title: String,
-    pub(super) sides: Vec<Side>,
+pub(crate) struct Table {
+    pub(crate) title: String,
+    pub(crate) sides: Vec<Side>,
 }
 
 impl Table {
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let (pairs, _) = self.sides.as_chunks::<2>();
         let mut text = format!("| {} |", self.title);
         for [first, second] in pairs {
@@ -44,7 +44,7 @@ impl Table {
         text + "\n"
     }
 
-    pub(super) fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         let turns = |side: &Side| -> Vec<BTreeMap<&'static str, f64>> {
             side.turns.iter().map(|turn| turn.iter().copied().collect()).collect()
         };

@@ -23,37 +23,37 @@ const SMOKE_DIVISOR: usize = 100;
 
 /// The options of the run.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Plan {
-    pub(super) rounds: usize,
-    pub(super) warmup: Duration,
-    pub(super) duration: Duration,
+pub(crate) struct Plan {
+    pub(crate) rounds: usize,
+    pub(crate) warmup: Duration,
+    pub(crate) duration: Duration,
     /// The lengths of the single turns of the Kubernetes rows `idle` and `disk`.
-    pub(super) idle_time: Duration,
-    pub(super) disk_time: Duration,
+    pub(crate) idle_time: Duration,
+    pub(crate) disk_time: Duration,
     /// Puts choose among this many keys.
-    pub(super) keys: u64,
-    pub(super) smoke: bool,
+    pub(crate) keys: u64,
+    pub(crate) smoke: bool,
 }
 
 impl Plan {
     /// Returns a number of watchers or leases, which is smaller in a smoke run.
-    pub(super) fn scaled(&self, count: usize) -> usize {
+    pub(crate) fn scaled(&self, count: usize) -> usize {
         if self.smoke { count / SMOKE_DIVISOR } else { count }
     }
 
     /// Returns this plan with turns that are longer by a factor.
-    pub(super) fn longer(&self, factor: u32) -> Self {
+    pub(crate) fn longer(&self, factor: u32) -> Self {
         Self { duration: self.duration * factor, ..*self }
     }
 
     /// Returns the times of a load that begins now.
-    pub(super) fn window(&self) -> Window {
+    pub(crate) fn window(&self) -> Window {
         let from = Instant::now() + self.warmup;
         Window { from, until: from + self.duration }
     }
 
     /// Lets sides take turns. A turn is given the index of its side, and the round.
-    pub(super) fn in_turns(
+    pub(crate) fn in_turns(
         &self,
         names: &[&'static str],
         turn: impl AsyncFn(usize, usize) -> Result<Figures, Error>,
@@ -72,7 +72,7 @@ impl Plan {
     }
 
     /// Lets the two systems take turns. A turn is given its system, and the round.
-    pub(super) fn on_each(
+    pub(crate) fn on_each(
         &self,
         clusters: &[Cluster; 2],
         turn: impl AsyncFn(&Cluster, usize) -> Result<Figures, Error>,
@@ -84,28 +84,28 @@ impl Plan {
 
 /// The measured part of a turn, which follows its warm-up.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Window {
-    pub(super) from: Instant,
-    pub(super) until: Instant,
+pub(crate) struct Window {
+    pub(crate) from: Instant,
+    pub(crate) until: Instant,
 }
 
 /// What has happened in a window.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Measured {
-    pub(super) per_second: f64,
+pub(crate) struct Measured {
+    pub(crate) per_second: f64,
     /// The processor time of the three nodes, in cores.
-    pub(super) server_cores: f64,
+    pub(crate) server_cores: f64,
     /// The processor time of this program, in cores.
-    pub(super) load_cores: f64,
+    pub(crate) load_cores: f64,
 }
 
 impl Window {
-    pub(super) fn is_over(self) -> bool {
+    pub(crate) fn is_over(self) -> bool {
         Instant::now() >= self.until
     }
 
     /// Reads a counter at both ends of the window. What arrives later does not count.
-    pub(super) async fn measure(self, cluster: &Cluster, count: impl Fn() -> u64) -> Measured {
+    pub(crate) async fn measure(self, cluster: &Cluster, count: impl Fn() -> u64) -> Measured {
         let read = || {
             let servers: u64 = cluster.nodes.iter().filter_map(|node| ticks(node.pid)).sum();
             (Instant::now(), [count(), servers, ticks(std::process::id()).unwrap_or_default()])
@@ -123,7 +123,7 @@ impl Window {
 }
 
 /// Runs a load of a planned length on this thread. All its tasks and connections end with it.
-pub(super) fn run<T>(length: Duration, load: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+pub(crate) fn run<T>(length: Duration, load: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let (tasks, limit) = (LocalSet::new(), length + OVERTIME);
     let ended = tasks.block_on(&runtime, async { timeout(limit, Box::pin(load)).await });

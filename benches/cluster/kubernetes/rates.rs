@@ -23,21 +23,21 @@ const PAGE_OBJECTS: usize = 500;
 
 const FILL_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub(in crate::watches) fn updates(plan: &Plan, clusters: &[Cluster; 2]) -> Result<Table, Error> {
+pub(super) fn updates(plan: &Plan, clusters: &[Cluster; 2]) -> Result<Table, Error> {
     let title = format!("conditional updates, {IN_FLIGHT} in flight");
     filled(plan, clusters, title, OBJECTS, async |cluster, storage, objects| {
         saturate(plan.window(), cluster, objects, async |object| storage.update(object).await).await
     })
 }
 
-pub(in crate::watches) fn gets(plan: &Plan, clusters: &[Cluster; 2]) -> Result<Table, Error> {
+pub(super) fn gets(plan: &Plan, clusters: &[Cluster; 2]) -> Result<Table, Error> {
     let title = format!("linearizable gets, {IN_FLIGHT} in flight");
     filled(plan, clusters, title, OBJECTS, async |cluster, storage, objects| {
         saturate(plan.window(), cluster, objects, async |object| storage.get(object).await).await
     })
 }
 
-pub(in crate::watches) fn lists(plan: &Plan, clusters: &[Cluster; 2]) -> Result<Table, Error> {
+pub(super) fn lists(plan: &Plan, clusters: &[Cluster; 2]) -> Result<Table, Error> {
     let limit = plan.scaled(PAGE_OBJECTS);
     let title = format!("lists of {} objects, in pages of {limit}", plan.scaled(LISTED_OBJECTS));
     filled(plan, clusters, title, LISTED_OBJECTS, async |cluster, storage, objects| {

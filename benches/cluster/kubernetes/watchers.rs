@@ -27,7 +27,7 @@ const WATCHERS: usize = 1_000;
 /// The time from the last event of an update to the next update.
 const REST: Duration = Duration::from_millis(20);
 
-pub(in crate::watches) fn measure(plan: &Plan, clusters: &[Cluster; 2]) -> Result<Table, Error> {
+pub(super) fn measure(plan: &Plan, clusters: &[Cluster; 2]) -> Result<Table, Error> {
     // A percentile needs more samples than a rate does.
     let plan = plan.longer(2);
     let sides = plan.on_each(clusters, async |cluster, _| turn(&plan, cluster).await)?;

@@ -61,7 +61,7 @@ struct Resource {
     watch: Watch,
 }
 
-pub(in crate::watches) fn measure(plan: &Plan, clusters: &[Cluster; 2]) -> Result<Table, Error> {
+pub(super) fn measure(plan: &Plan, clusters: &[Cluster; 2]) -> Result<Table, Error> {
     let ([etcd, quoring], mut identities) = (clusters, Vec::new());
     for name in (0..plan.scaled(KEYSPACES).max(2)).map(|number| format!("plane-{number}")) {
         quoring.create_keyspace(&name)?;

@@ -34,7 +34,7 @@ const SETTLING_TIME: Duration = Duration::from_secs(2);
 /// The time from that lookup to the kill. It is short, so that the same node still leads.
 const KILL_AFTER: Duration = Duration::from_millis(50);
 
-pub(in crate::watches) fn measure(plan: &Plan, clusters: &[Cluster; 2]) -> Result<Table, Error> {
+pub(super) fn measure(plan: &Plan, clusters: &[Cluster; 2]) -> Result<Table, Error> {
     let sides = plan.on_each(clusters, async |cluster, _| turn(plan, cluster).await)?;
     Ok(Table { title: format!("the leader is killed under {WRITERS} writers"), sides })
 }

@@ -38,7 +38,7 @@ const FLOODS: [(Call, usize, [&str; 2]); 3] = [
     (Call::Page, 16, ["share kept beside 16 lists", "those lists per second"]),
 ];
 
-pub(in crate::watches) fn measure(plan: &Plan, clusters: &[Cluster; 2]) -> Result<Table, Error> {
+pub(super) fn measure(plan: &Plan, clusters: &[Cluster; 2]) -> Result<Table, Error> {
     let [calm, wild] = ["calm", "wild"].map(|name| {
         clusters[1].create_keyspace(name).and_then(|()| identity(&clusters[1].certificates(), name))
     });

@@ -26,7 +26,7 @@ const PERIODS: [&str; 6] = ["1st sixth", "2nd sixth", "3rd sixth", "4th sixth", 
 
 const MIB: f64 = 1024.0 * 1024.0;
 
-pub(in crate::watches) fn measure(plan: &Plan, clusters: &[Cluster; 2]) -> Result<Table, Error> {
+pub(super) fn measure(plan: &Plan, clusters: &[Cluster; 2]) -> Result<Table, Error> {
     let plan = Plan { rounds: 1, warmup: Duration::ZERO, duration: plan.disk_time, ..*plan };
     let sides = plan.on_each(clusters, async |cluster, _| turn(&plan, cluster).await)?;
     Ok(Table { title: format!("peak size of a node's files in {:?} of updates, MiB", plan.duration), sides })
