@@ -11,6 +11,7 @@ mod constants;
 mod documents;
 mod errors;
 mod rules;
+mod tuples;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -553,7 +554,7 @@ fn links_lead_somewhere() {
         path.exists().then(|| fs::read_to_string(&path).unwrap_or_default())
     };
     let mut documents = files("docs", "md");
-    for name in ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"] {
+    for name in ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "benches/README.md"] {
         documents.push(Source::read(name));
     }
     complain(each(&documents, |path, text| dead_links(path, text, read)));
