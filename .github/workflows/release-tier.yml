@@ -12,11 +12,11 @@ jobs:
   # The tests of containers need the runner's own Docker.
   release:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 240
     steps:
       - uses: actions/checkout@v4
         with:
-          # The old binaries are built from the commits of the releases.
+          # The old binaries and the old Rust programs come from the commits of the releases.
           fetch-depth: 0
       - run: rustup default 1.95.0
       - uses: mamba-org/setup-micromamba@v2

@@ -128,8 +128,10 @@ class Wrapper(unittest.TestCase):
         for arguments in ["rustc", "-vV"], ["-vV"]:
             self.assertEqual(run(CI / "wrapper/rustc", *arguments).stdout, version)
 
-    def test_it_lowers_only_the_programs_of_the_test_profile(self):
+    def test_it_lowers_only_the_programs_of_the_test_profile_and_raises_the_models(self):
         for arguments, added in [
+            ("--crate-name models --test", " -C opt-level=2 -C debug-assertions=on"),
+            ("--crate-name sim --test", ""),
             ("--crate-name it -C opt-level=s -C debug-assertions=on --test", " -C opt-level=0"),
             ("--crate-name quoring --crate-type lib -C opt-level=s -C debug-assertions=on", ""),
             ("--crate-name quoring --crate-type bin -C opt-level=s -C lto=thin", ""),

@@ -1,4 +1,4 @@
-"""The two commands in a user's surroundings, with mocks for the compilers: signals, caches, paths and locales."""
+"""The two commands in a user's surroundings, with mocks for the compilers: signals, caches, paths and tiers."""
 
 import contextlib
 import os
@@ -26,6 +26,7 @@ case $* in
     build*)
         echo "$CARGO_TARGET_DIR $ROCKSDB_LIB_DIR $CARGO_INCREMENTAL" >>"$MOCKS/builds"
         echo "\"compiler-artifact\",\"package_id\":\"quoring\",\"executable\":\"$MOCKS/quoring\"" ;;
+    *sim*--list*) printf '%s: test\n' runs::chosen runs::other ;;
     *--list*) sed -n 's/^[a-z].*/&: test/p' crates/short-tests/chosen.txt ;;
     *--no-run*) ;;
     test*--no-fail-fast*) $CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_RUNNER "$MOCKS/tests" "$@" ;;
@@ -41,6 +42,7 @@ esac""",
     "apt-get": "exit 1",
     "sudo": "exit 1",
     "tsc": "",
+    "openssl": "",
     "quoring": "",
 }
 
@@ -53,7 +55,7 @@ class Clone(unittest.TestCase):
             shutil.copytree(ROOT / name, self.clone / name)
         for name in "Cargo.toml", "Cargo.lock":
             shutil.copy(ROOT / name, self.clone)
-        for name in "lint", "deny", "docs", "items", "compatible":
+        for name in "lint", "deny", "docs", "items":
             (self.clone / ".ci" / name).write_text(PROLOGUE)
         (self.mocks / "librocksdb-sys-1").mkdir(parents=True)
         (self.mocks / "librocksdb-sys-1/rocksdb_lib_sources.txt").write_text("db/c.cc\n")
@@ -194,3 +196,44 @@ class Settings(Clone):
         self.fill_cache()
         self.ends(self.start("test", LOCPATH=str(self.dir), LC_ALL="tr_TR"))
         self.assertIn("Tests: 3 passed", self.output())
+
+
+class Tiers(Clone):
+    """What .ci/run leaves out must run in the release tier."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.fill_cache()
+        self.mock("tests", f'echo "$QUORING_TEST_BINARY: $*" >>"$MOCKS/calls"\n{MOCKS["tests"]}')
+        self.chosen = self.clone / "tests/sim/chosen.txt"
+        self.chosen.parent.mkdir(parents=True)
+        self.chosen.write_text("# A remark.\nchosen\n")
+
+    def calls(self, command: str) -> list[str]:
+        """Runs a command, and returns the binary under test and cargo's arguments for each run of tests."""
+        self.ends(self.start(command))
+        return [line.removesuffix(" --nocapture") for line in (self.mocks / "calls").read_text().splitlines()]
+
+    def test_rest_runs_the_other_cluster_tests_on_the_users_binary_and_the_chosen_simulation(self) -> None:
+        cluster, _folders, models, simulation = self.calls("test rest cluster_tests simulation")
+        self.assertTrue(cluster.startswith(f"{self.clone}/target/quoring: "), cluster)
+        self.assertTrue((self.clone / "target/quoring").exists())
+        self.assertRegex(cluster, r"unoptimised.toml .* --test it -- --exact --skip=api::")
+        self.assertRegex(models, r"--test models$")
+        self.assertRegex(simulation, r"--test sim -- --exact runs::chosen$")
+
+    def test_release_runs_all_cluster_tests_on_its_own_binary_and_the_whole_simulation(self) -> None:
+        cluster, _folders, simulation = self.calls("test release cluster_tests simulation")
+        self.assertRegex(cluster, r"^: .* --profile test --test it --$")
+        self.assertRegex(simulation, r"--profile test --test sim --$")
+
+    def test_a_chosen_name_without_a_test_fails(self) -> None:
+        self.chosen.write_text("chosen\nrenamed\n")
+        self.ends(self.start("test rest simulation"), 1)
+        self.assertIn("no test matches renamed", self.output())
+
+    def test_a_filter_follows_one_step(self) -> None:
+        [cluster] = self.calls("test rest cluster_tests faults::kill")
+        self.assertRegex(cluster, r"--test it -- faults::kill$")
+        for arguments in "rest faults::kill", "release build simulaton", "release long_tests simulation x":
+            self.ends(self.start(f"test {arguments}"), 2)

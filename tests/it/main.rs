@@ -30,8 +30,15 @@ mod settings;
 mod surroundings;
 mod trace;
 
+/// The binary of `.ci/up`, if `.ci/test rest` has compiled these tests for it. That binary is optimised, and
+/// has neither debug assertions nor the feature `otlp`.
+const USERS_BINARY: Option<&str> = option_env!("QUORING_TEST_BINARY");
+
 /// The binary under test.
-const QUORING: &str = env!("CARGO_BIN_EXE_quoring");
+const QUORING: &str = match USERS_BINARY {
+    Some(path) => path,
+    None => env!("CARGO_BIN_EXE_quoring"),
+};
 
 /// The top of the source tree.
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");

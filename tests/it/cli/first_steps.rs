@@ -57,7 +57,7 @@ async fn commands_find_a_lone_node_and_never_a_foreign_server() {
         let version = run(dir, "--version").await.exits(0).stdout;
         assert_eq!(
             [first.contains("unoptimised"), version.contains("unoptimised")],
-            [cfg!(debug_assertions); 2]
+            [cfg!(debug_assertions) && crate::USERS_BINARY.is_none(); 2]
         );
         run(dir, "put key lone").await.exits(0);
         check_build(Http::at(8080), &version).await;
@@ -200,7 +200,12 @@ async fn a_lone_node_takes_a_write_as_soon_as_it_is_ready() {
 
 /// Checks that `/cluster` and the metrics name the binary as `--version` does.
 async fn check_build(node: Http, version_line: &str) {
-    let (version, commit) = (env!("CARGO_PKG_VERSION"), env!("QUORING_BUILT_FROM"));
+    let version = env!("CARGO_PKG_VERSION");
+    let commit = match crate::USERS_BINARY {
+        // That binary may name an earlier commit with the same sources.
+        Some(_) => version_line.split(['(', ')']).nth(1).unwrap_or_default(),
+        None => env!("QUORING_BUILT_FROM"),
+    };
     let known = Some(commit).filter(|commit| !commit.is_empty());
     let named = known.map_or_else(|| version.to_owned(), |commit| format!("{version} ({commit})"));
     assert!(version_line.starts_with(&format!("quoring {named}")), "{version_line}");
