@@ -218,7 +218,7 @@ class Tiers(Clone):
         cluster, _folders, models, simulation = self.calls("test rest cluster_tests simulation")
         self.assertTrue(cluster.startswith(f"{self.clone}/target/quoring: "), cluster)
         self.assertTrue((self.clone / "target/quoring").exists())
-        self.assertRegex(cluster, r"unoptimised.toml .* --test it -- --exact --skip=api::")
+        self.assertRegex(cluster, r"--profile unoptimised .* --test it -- --exact --skip=api::")
         self.assertRegex(models, r"--test models$")
         self.assertRegex(simulation, r"--test sim -- --exact runs::chosen$")
 
@@ -226,6 +226,18 @@ class Tiers(Clone):
         cluster, _folders, simulation = self.calls("test release cluster_tests simulation")
         self.assertRegex(cluster, r"^: .* --profile test --test it --$")
         self.assertRegex(simulation, r"--profile test --test sim --$")
+
+    def test_the_clients_play_beside_the_cluster_tests_and_their_failure_counts(self) -> None:
+        self.mock("tests", f'{AWAIT_BOTH}\n{MOCKS["tests"]}')
+        (self.clone / ".ci/clients").write_text('#!/bin/sh\necho "played on $1"; touch "$MOCKS/both"; exit 1')
+        self.ends(self.start("test rest build cluster_tests client_tests simulation"), 1)
+        self.assertEqual(self.output().count(f"played on {self.clone}/target/quoring\n"), 1)
+        self.assertRegex(self.output(), r"passed .* cluster tests\nFAILED .* client tests\npassed .* simulation\n")
+
+    def test_a_failed_lint_fails_the_run_after_the_other_tiers(self) -> None:
+        (self.clone / ".ci/test").write_text('#!/bin/sh\necho "tier ${*:-short}"; [ "$1" != lint ]')
+        self.ends(self.start("run"), 1)
+        self.assertRegex(self.output(), r"^tier short\ntier rest\ntier lint\nerror: .*: lint\n$")
 
     def test_a_chosen_name_without_a_test_fails(self) -> None:
         self.chosen.write_text("chosen\nrenamed\n")

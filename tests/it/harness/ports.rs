@@ -16,13 +16,16 @@ use std::{
 /// The lowest port used.
 const FIRST: u16 = 10_000;
 
-/// The kernel's default start of that range, if it cannot be read.
+/// The lowest port of `tests/clients`, whose scenarios run at the same time.
+const FIRST_OF_CLIENTS: u16 = 30_000;
+
+/// The kernel's default start of the range for outgoing connections, if it cannot be read.
 const DEFAULT_EPHEMERAL: u16 = 32_768;
 
 /// Returns a port that is free and is returned only once in this process.
 pub(crate) fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    let count = first_ephemeral().saturating_sub(FIRST).max(1_000);
+    let count = first_ephemeral().min(FIRST_OF_CLIENTS).saturating_sub(FIRST).max(1_000);
     // Test processes that run at the same time start at different offsets.
     let offset = (std::process::id() % u32::from(count)) as u16;
     for _ in 0..count {
