@@ -10,6 +10,7 @@ use std::{
 };
 
 use http::{HeaderMap, HeaderName, HeaderValue, uri::PathAndQuery};
+use quoring_api::error::Outcome;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Error, IDEMPOTENCY_KEY, Request, Response};
@@ -35,6 +36,11 @@ struct Reading {
     cluster_ms: u64,
     wall_ms: u64,
     at: Instant,
+}
+
+#[derive(serde::Deserialize)]
+struct OpResult {
+    outcome: Option<Outcome>,
 }
 
 /// The idempotency key and the path of a write.
@@ -63,9 +69,9 @@ impl Births {
     pub(super) fn end(&self, KeyedCall { name, is_repeat }: KeyedCall, result: &Result<Response, Error>) {
         let is_batch = name.1.path() == "/batch";
         let is_settled = match result {
-            Ok(response) => {
-                !is_batch || !String::from_utf8_lossy(&response.body).contains(r#""outcome":"unknown""#)
-            }
+            Ok(response) if is_batch => serde_json::from_slice::<Vec<OpResult>>(&response.body)
+                .is_ok_and(|results| results.iter().all(|result| result.outcome != Some(Outcome::Unknown))),
+            Ok(_) => true,
             Err(error) if is_batch || error.may_have_been_applied() => false,
             Err(error) => !is_repeat || error.is_precondition_failed() || error.is_not_found(),
         };

@@ -30,3 +30,20 @@ async fn a_callers_key_keeps_its_birth_while_the_write_is_in_doubt() {
     let births: Vec<_> = log.lock().unwrap().iter().map(|it| it.headers["quoring-birth"].clone()).collect();
     assert!(births[0] == births[1] && births[1] < births[2], "{births:?}");
 }
+
+#[tokio::test]
+async fn a_batch_keeps_its_birth_while_a_result_is_in_doubt() {
+    // A proxy may write JSON in another way, and a value may look like a problem.
+    let in_doubt = r#"[{"status": 200}, {"status": 504, "outcome": "unknown"}]"#;
+    let decided = r#"[{"status":200,"value":{"outcome":"unknown"}},{"status":412,"outcome":"none"}]"#;
+    let (server, log) = scripted(&[ok(in_doubt), ok("[{"), ok(decided)]).await;
+    let client = patient(&[&server]);
+    let mut request = Request::new(http::Method::POST, "/batch".parse().unwrap());
+    request.headers.insert(IDEMPOTENCY_KEY, HeaderValue::from_static("own"));
+    for _ in 0..4 {
+        client.send(request.clone()).await.unwrap();
+        skip(Duration::from_millis(100)).await;
+    }
+    let births: Vec<_> = log.lock().unwrap().iter().map(|it| it.headers["quoring-birth"].clone()).collect();
+    assert!(births[..3].iter().all(|birth| *birth == births[0]) && births[2] < births[3], "{births:?}");
+}
