@@ -9,8 +9,6 @@ pub(crate) enum Rest {
 }
 
 impl Rest {
-    pub(crate) const NONE: Self = Self::Times(0);
-
     pub(crate) fn after(self, took: Duration) -> Duration {
         let Self::Times(factor) = self;
         took * factor

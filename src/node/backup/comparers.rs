@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::future::join_all;
 use quoring_api::{error::Error, format::ClusterVersion, ids::NodeId};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::{
     cluster::{
@@ -12,7 +12,7 @@ use crate::{
         router::Router,
         rpc::backup::{ComparePin, Compared},
     },
-    runtime::rest::Rest,
+    runtime::backup::Pacer,
 };
 
 /// The replicas of a shard that keep its inventory. One is left after a failure or a move.
@@ -23,14 +23,14 @@ const COMPARISON_STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Comparers<'r> {
     router: &'r Router,
-    rest: Rest,
+    pacer: Pacer,
     /// The members that have failed during this backup.
     failed: BTreeSet<NodeId>,
 }
 
 impl<'r> Comparers<'r> {
-    pub(super) fn new(router: &'r Router, rest: Rest) -> Self {
-        Self { router, rest, failed: BTreeSet::new() }
+    pub(super) fn new(router: &'r Router, pacer: Pacer) -> Self {
+        Self { router, pacer, failed: BTreeSet::new() }
     }
 
     /// Returns the number of the unchanged cells, and the members that can send the others.
@@ -73,7 +73,7 @@ impl<'r> Comparers<'r> {
                 .call_node(&Peer::Node(member), &request, began + COMPARISON_STEP_TIMEOUT)
                 .await?
             {
-                Compared::Partly => sleep(self.rest.after(began.elapsed())).await,
+                Compared::Partly => self.pacer.after_comparing(began).await,
                 result => return Ok(result),
             }
         }

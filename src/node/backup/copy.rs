@@ -1,12 +1,10 @@
 //! Copies the shards of a cut into a job's backup, at the job's pace.
 
-use std::time::Duration;
-
 use futures_util::{FutureExt as _, future::try_join};
 use parking_lot::Mutex;
 use quoring_api::error::Error;
 use quoring_core::coordinator::backups::Job;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::{comparers::Comparers, cut::Cut};
 use crate::{
@@ -14,10 +12,7 @@ use crate::{
         router::Router,
         rpc::backup::{ComparePin, Marked},
     },
-    runtime::{
-        backup::{self, Pace, Work, Writer},
-        rest::Rest,
-    },
+    runtime::backup::{self, Pacer, Work, Writer},
 };
 
 pub(super) enum Failure {
@@ -33,18 +28,15 @@ pub(super) async fn all_shards(
     writer: &mut Writer,
 ) -> Result<(), Failure> {
     let is_scheduled = job.lock().is_scheduled();
-    // An operator waits for a full backup, but the others are routine work.
-    let is_routine = is_scheduled || job.lock().incremental_of.is_some();
-    let (mut pace, rest) =
-        if is_routine { (Pace::by_cpus(), Rest::Times(1)) } else { (Pace::default(), Rest::NONE) };
-    let mut comparers = Comparers::new(router, rest);
+    let mut pace = Pacer::of(&job.lock());
+    let mut comparers = Comparers::new(router, pace);
     while let Some(Marked { group, key_range, index, members }) = cut.next_shard() {
         let (section, base) = writer.section_ids(key_range);
         let request = ComparePin { pin: cut.pin, group, index, section, base, is_scheduled };
         let comparing = comparers.compare(request, members);
         if base.is_none() {
             writer.begin_shard(key_range).await.map_err(Failure::Place)?;
-            try_join(comparing.map(Ok), Box::pin(pages(job, cut, writer, &mut pace))).await?;
+            try_join(comparing.map(Ok), Box::pin(copy(job, cut, writer, &mut pace))).await?;
             continue;
         }
         if let Some((unchanged, senders)) = comparing.await {
@@ -54,28 +46,22 @@ pub(super) async fn all_shards(
             tracing::info!(shard = %group, "no replica knows the changes, so the backup reads the whole shard");
             writer.begin_shard(key_range).await.map_err(Failure::Place)?;
         }
-        Box::pin(pages(job, cut, writer, &mut pace)).await?;
+        Box::pin(copy(job, cut, writer, &mut pace)).await?;
     }
     Ok(())
 }
 
 /// Copies the pages of one shard.
-async fn pages(job: &Mutex<Job>, cut: &mut Cut, writer: &mut Writer, pace: &mut Pace) -> Result<(), Failure> {
-    let (rate, mut began) = (job.lock().bytes_per_second, Instant::now());
+async fn copy(job: &Mutex<Job>, cut: &mut Cut, writer: &mut Writer, pace: &mut Pacer) -> Result<(), Failure> {
+    let mut began = Instant::now();
     while let Some(page) = cut.next_page().await.map_err(Failure::CutLost)? {
-        let (cells, bytes) = (page.pairs.len() as u64, page.bytes);
+        let read = Work { cells: page.pairs.len() as u64, bytes: page.bytes };
         writer.write(page.pairs).await.map_err(Failure::Place)?;
-        if let Some(rate) = rate {
-            sleep_until(began + Duration::from_micros(bytes * 1_000_000 / rate)).await;
-            began = Instant::now();
-        } else {
-            // The worker and this node have each passed over the page.
-            pace.after(Work { cells: 2 * cells, bytes: 2 * bytes }).await;
-            pace.after(writer.take_work()).await;
-        }
+        pace.after_page(began, read, writer.take_work()).await;
+        began = Instant::now();
         let progress = &mut job.lock().progress;
         progress.shards_done += u64::from(page.is_last);
-        progress.bytes_read += bytes;
+        progress.bytes_read += read.bytes;
         progress.bytes = writer.bytes();
         if page.is_last {
             break;

@@ -30,7 +30,7 @@ mod writer;
 pub(crate) use self::{
     checksum::Checksum,
     error::within,
-    pace::{Pace, Work},
+    pace::{Pace, Pacer, Work},
     scheduled::{Destination, absolute, unapplied_schedule},
 };
 pub use self::{

@@ -9,10 +9,7 @@ use quoring_core::shard::etcd::{self, Change, LeaseId, Revision, upkeep};
 use tokio::time::{Instant, sleep_until};
 
 use super::runner::{Job, Led, Pace, step_deadline};
-use crate::{
-    cluster::router::etcd::{Failure, Keyspace},
-    runtime::rest::Rest,
-};
+use crate::cluster::router::etcd::{Failure, Keyspace};
 
 /// The leases of a keyspace that end at the same time.
 const MAX_ENDING_LEASES: usize = 512;
@@ -27,7 +24,7 @@ pub(super) struct Survey {
 
 impl Job for Survey {
     const NAME: &str = "survey the keyspaces";
-    const PACE: Pace = Pace { rest: Rest::Times(3), ..Pace::USUAL };
+    const PACE: Pace = Pace { rest_factor: 3, ..Pace::USUAL };
 
     fn is_due(&mut self, shard: &Led) -> bool {
         shard.map.settings.version >= ClusterVersion::ETCD && shard.group.signals().keyspaces.take(shard.now)

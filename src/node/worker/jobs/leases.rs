@@ -22,10 +22,7 @@ use crate::{
         Router,
         leases::{Attempt, LeaseId, Removal, member_row, remove, remove_all},
     },
-    runtime::{
-        metrics::{LEASES_REAPED_TOTAL, LEASES_UNREAPED},
-        rest::Rest,
-    },
+    runtime::metrics::{LEASES_REAPED_TOTAL, LEASES_UNREAPED},
 };
 
 /// Time limit for the removal of a bundle. Each of its steps has a shorter one.
@@ -115,7 +112,7 @@ struct Search {
 
 impl Job for Search {
     const NAME: &str = "search for ended leases";
-    const PACE: Pace = Pace { rest: Rest::Times(3), ..Pace::USUAL };
+    const PACE: Pace = Pace { rest_factor: 3, ..Pace::USUAL };
 
     fn is_due(&mut self, shard: &Led) -> bool {
         shard.map.settings.version >= ClusterVersion::WATCHES

@@ -9,7 +9,6 @@ use super::runner::{Job, Led, Pace, step_deadline};
 use crate::{
     cluster::{consensus::Admission, replica::ShardReplica, rpc},
     node::state::Node,
-    runtime::rest::Rest,
 };
 
 /// Number of shards that one worker indexes at the same time.
@@ -19,7 +18,7 @@ pub(super) struct BuildIndex;
 
 impl Job for BuildIndex {
     const NAME: &str = "build the name index";
-    const PACE: Pace = Pace { concurrency: MAX_CONCURRENT_INDEX_BUILDS, rest: Rest::Times(1), ..Pace::USUAL };
+    const PACE: Pace = Pace { concurrency: MAX_CONCURRENT_INDEX_BUILDS, rest_factor: 1, ..Pace::USUAL };
 
     fn is_due(&mut self, Led { map, group, .. }: &Led) -> bool {
         map.settings.version >= ClusterVersion::TRANSACTIONS && is_incomplete(group) && may_step(group)

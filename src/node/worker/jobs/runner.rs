@@ -30,7 +30,6 @@ use crate::{
     node::state::Node,
     runtime::{
         metrics::JOB_FAILURES_TOTAL,
-        rest::Rest,
         tasks::{Tasks, spawn_blocking},
     },
 };
@@ -50,7 +49,8 @@ pub(super) struct Pace {
     pub(super) interval: Duration,
     /// The steps of a job that a node runs at once. Its shards take turns.
     pub(super) concurrency: usize,
-    pub(super) rest: Rest,
+    /// After a step, the shard serves its other callers for this many times as long as the work took.
+    pub(super) rest_factor: u32,
     /// The least rest after a step that has failed.
     pub(super) retry_pause: Duration,
 }
@@ -59,7 +59,7 @@ impl Pace {
     pub(super) const USUAL: Self = Self {
         interval: JOB_LOOK_INTERVAL,
         concurrency: Semaphore::MAX_PERMITS,
-        rest: Rest::NONE,
+        rest_factor: 0,
         retry_pause: Duration::ZERO,
     };
 }
@@ -146,7 +146,7 @@ impl Runner {
             let result = job.step(&shard).await;
             self.failures.note(&id, &result);
             let least = if result.is_ok() { Duration::ZERO } else { J::PACE.retry_pause };
-            let rest = J::PACE.rest.after(job.work_time(began.elapsed())).max(least);
+            let rest = (job.work_time(began.elapsed()) * J::PACE.rest_factor).max(least);
             if !rest.is_zero() {
                 sleep(rest).await;
             }
