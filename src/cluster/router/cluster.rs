@@ -23,6 +23,7 @@ use crate::cluster::{
         shard::{NeedsReplica, ResetTime},
     },
 };
+use crate::runtime::deadline::{Deadline as _, HALF};
 
 /// How long calls to the leader go through another coordinator before the direct way is tried again.
 const RELAY_TTL: Duration = Duration::from_secs(10);
@@ -135,8 +136,7 @@ impl Router {
         let (me, map) = (self.me(), self.map());
         let coordinators = map.iter().flat_map(|map| map.coordinators.keys().copied());
         let others: Vec<NodeId> = coordinators.filter(|id| *id != me).collect();
-        let left = deadline.saturating_duration_since(Instant::now());
-        let soon = if others.is_empty() { deadline } else { deadline - left / 2 };
+        let soon = if others.is_empty() { deadline } else { deadline.keeping(HALF) };
         let mut reply = self.call_encoded(&Peer::Node(worker), ConnectionClass::Main, &call, soon).await;
         let mut attempts = Attempts::default();
         for via in others {
@@ -151,8 +151,7 @@ impl Router {
     /// another coordinator to try.
     fn attempt_deadline(&self, is_idempotent: bool, deadline: Instant) -> Instant {
         let known = self.map().map_or_else(|| self.0.seeds.read().len(), |map| map.coordinators.len());
-        let left = deadline.saturating_duration_since(Instant::now());
-        if known > 1 && is_idempotent { deadline - left / 2 } else { deadline }
+        if known > 1 && is_idempotent { deadline.keeping(HALF) } else { deadline }
     }
 
     /// Returns whether a group needs the replica of a node, as confirmed by the group's leader.

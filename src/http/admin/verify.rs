@@ -19,6 +19,7 @@ use crate::{
             response::{self, Response},
         },
     },
+    runtime::deadline::{Deadline as _, HALF},
 };
 
 /// Poll interval while waiting for the end of a run.
@@ -35,7 +36,7 @@ pub(crate) async fn start(call: Call) -> Result<Response, Problem> {
         return plans::dry_run(&call, "compare the replicas", Command::Verify(Event::Start)).await;
     }
     let mut report = call.backend().coordinate(StartVerification, call.deadline).await?;
-    let until = call.deadline - call.deadline.saturating_duration_since(Instant::now()) / 2;
+    let until = call.deadline.keeping(HALF);
     while !report.done && Instant::now() + RUN_POLL_INTERVAL < until {
         sleep(RUN_POLL_INTERVAL).await;
         // The run has begun, whether or not the coordinators still answer.

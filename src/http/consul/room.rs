@@ -13,6 +13,7 @@ use super::datacenter::Datacenter;
 use crate::{
     http::{error::Problem, routing::request::Call},
     runtime::{
+        deadline::{Deadline as _, THIRD},
         memory::{MemoryBudget, Reservation},
         tasks::spawn_blocking,
     },
@@ -27,10 +28,6 @@ const INLINE_ROOM_BYTES: usize = 1 << 20;
 
 /// The pause of a request that waits for the removal of a deleted tree.
 pub(super) const SWEEP_POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Such a request keeps one part in this many of its time for its last attempt. A write that the deadline
-/// cuts off has an unknown outcome, although each attempt before it has done nothing.
-const LAST_ATTEMPT_DIVISOR: u32 = 3;
 
 /// An answer, and the memory for it and for its JSON.
 pub(super) struct Answered {
@@ -53,7 +50,8 @@ async fn ask_within<F: Future<Output = Result<Answer, Error>>>(
     mut room: u64,
     ask: impl Fn(u64) -> F,
 ) -> Result<Answered, Problem> {
-    let last_attempt = deadline - deadline.saturating_duration_since(Instant::now()) / LAST_ATTEMPT_DIVISOR;
+    // A write that the deadline cuts off has an unknown outcome, although each earlier attempt did nothing.
+    let last_attempt = deadline.keeping(THIRD);
     loop {
         // The eighth is for an answer that grows meanwhile.
         let offered = FREE_ROOM_BYTES.max(room + room / 8);

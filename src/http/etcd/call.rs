@@ -16,6 +16,7 @@ use crate::http::{
     audit::record::Audit, context::Gateway, dialed::Dialed, error::Kind, keyspace_tokens::only_keyspace,
     quotas::account::Account, routing::access, server::signals::ClientConnection,
 };
+use crate::runtime::deadline::{Deadline as _, TENTH};
 
 /// The keyspace of a client that has neither a token nor a certificate.
 const DEFAULT_KEYSPACE: &str = "default";
@@ -52,7 +53,7 @@ pub(super) struct Call<'c> {
 impl Call<'_> {
     /// Returns when the call has to end, if its client has a deadline.
     pub(super) fn last_moment(&self) -> Option<Instant> {
-        self.deadline.map(|end| end - ((end - Instant::now()) / 10).min(STATUS_TIME))
+        self.deadline.map(|end| end.keeping(TENTH).max(end - STATUS_TIME))
     }
 
     pub(super) fn header(&self, revision: Revision) -> ResponseHeader {

@@ -38,6 +38,7 @@ use super::{
     status::{Code, Status},
     streams, unary,
 };
+use crate::runtime::deadline::{Deadline as _, QUARTER, TENTH};
 use crate::{
     cluster::router::reach::Reach,
     http::{
@@ -154,7 +155,7 @@ impl Service {
     /// got an answer, so each planned restart would otherwise fail some.
     async fn await_start(&self, client: &ClientConnection, deadline: Option<Instant>) -> Result<(), Status> {
         let (gateway, mut _place, now) = (&self.gateway, None, Instant::now());
-        let until = deadline.map_or(now + MAX_ETCD_CALL_TIME, |end| end - (end - now) / 4);
+        let until = deadline.map_or(now + MAX_ETCD_CALL_TIME, |end| end.keeping(QUARTER));
         let knows_tokens = || {
             gateway.backend.requires_tokens() == Some(false)
                 || gateway.node.authenticator().check_token_ttl().is_ok()
@@ -246,7 +247,7 @@ impl Service {
         }));
         let mut timeout = Duration::from_millis(gateway.backend.settings().0);
         if let Some(deadline) = deadline {
-            timeout = ((deadline - Instant::now()) / 10 * 9).min(timeout.max(MAX_ETCD_CALL_TIME));
+            timeout = (deadline.keeping(TENTH) - Instant::now()).min(timeout.max(MAX_ETCD_CALL_TIME));
         }
         let needs_leader = method.waits() && headers.get("hasleader").is_some_and(|value| value == "true");
         if let Some(map) = map.as_ref().filter(|_| assigned.is_none() && caller.token().is_none()) {

@@ -26,6 +26,7 @@ use super::{
     saved::SavedUsage,
     stored::{Grant, Meter},
 };
+use crate::runtime::deadline::{Deadline as _, HALF};
 use crate::{
     cluster::router::across::{
         Shards as _,
@@ -230,7 +231,7 @@ impl Account {
 
     /// Brings the meters of some tables up to date, within half of the time that is left.
     async fn refresh(&self, backend: &Backend, wanted: &BTreeMap<String, u64>, deadline: Instant) {
-        let patience = deadline.saturating_duration_since(Instant::now()) / 2;
+        let patience = deadline.keeping(HALF).saturating_duration_since(Instant::now());
         let mut refreshes = Vec::new();
         for (table, bytes) in wanted {
             refreshes.extend(self.tables.get(table).map(|meter| meter.refresh(backend, *bytes, patience)));

@@ -41,6 +41,7 @@ use crate::{
             self, Backup, Head, Key, Location, Pace, Sink, Writer,
             scheduled::{Label, Ledger, Readings, mark_verified},
         },
+        deadline::{Deadline as _, HALF},
         tasks::spawn_blocking,
     },
 };
@@ -125,7 +126,7 @@ pub(in crate::node) async fn begin(
         fs::write(path, "").await.map_err(unwritable).map_err(backup::Error::Storage)
     });
     // A place that is slow to answer is left to the job, which has more time to learn why.
-    let soon = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+    let soon = deadline.keeping(HALF);
     if let Ok(Ok(Some(Err(error)))) = timeout_at(soon, check).await {
         return Err(refusal(error));
     }

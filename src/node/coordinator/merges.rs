@@ -26,6 +26,7 @@ use crate::cluster::{
     replica::CoordinatorReplica,
     rpc::merge::{FillTarget, Filled, MergeShards, Merged, StartTarget, WeighSource},
 };
+use crate::runtime::deadline::{Deadline as _, QUARTER};
 
 /// The longest time that the copy may take, however much its request has.
 const MAX_MERGE_TIME: Duration = Duration::from_secs(10);
@@ -193,8 +194,7 @@ async fn record(
 /// Returns the deadline for workers. It leaves time to record the outcome, and for waiting requests to be
 /// served before their own deadlines.
 fn leave_time(deadline: Instant) -> Instant {
-    let now = Instant::now();
-    now + MAX_MERGE_TIME.min(deadline.saturating_duration_since(now) * 3 / 4)
+    deadline.keeping(QUARTER).min(Instant::now() + MAX_MERGE_TIME)
 }
 
 /// Turns a worker's error into a refusal, which no router repeats: each attempt may make requests wait.

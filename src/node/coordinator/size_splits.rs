@@ -11,6 +11,7 @@ use super::{
     state::Coordinator,
 };
 use crate::cluster::replica::CoordinatorReplica;
+use crate::runtime::deadline::{Deadline as _, HALF};
 
 /// Time to wait after a failed split for a shard's size before trying again.
 pub(super) const SPLIT_COOLDOWN: Duration = Duration::from_secs(30);
@@ -49,7 +50,7 @@ async fn split(
     let deadline = Instant::now() + SPLIT_TIMEOUT;
     // Values that were overwritten stay on disk for a while. Halves with little else would be merged again.
     let least_bytes = coordinator.with_map(|map| map.settings.split_size_bytes / 2)?;
-    let weight = merges::weigh(coordinator, coordinators, shard, deadline - SPLIT_TIMEOUT / 2).await;
+    let weight = merges::weigh(coordinator, coordinators, shard, deadline.keeping(HALF)).await;
     if weight.is_ok_and(|bytes| bytes < least_bytes) {
         tracing::debug!(%shard, "a large shard has mostly replaced values");
         return Ok(false);

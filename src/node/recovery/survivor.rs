@@ -18,6 +18,7 @@ use quoring_core::{
 };
 use tokio::time::Instant;
 
+use crate::runtime::deadline::{Deadline as _, HALF};
 use crate::{
     cluster::replica::{
         CoordinatorReplica, ShardView,
@@ -94,7 +95,7 @@ fn describe(node: &Node, group: GroupId, state: ReplicaState, partitioner: AnyPa
 
 /// Returns one of these nodes that answers within half of the time left.
 pub(in crate::node) async fn reach(node: &Node, others: Vec<NodeId>, deadline: Instant) -> Option<NodeId> {
-    let soon = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+    let soon = deadline.keeping(HALF);
     let call = |other| async move { node.router.fetch_clock(other, soon).await.ok().map(|_| other) };
     join_all(others.into_iter().map(call)).await.into_iter().flatten().next()
 }

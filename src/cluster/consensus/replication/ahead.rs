@@ -36,6 +36,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout_at},
 };
 
+use crate::runtime::deadline::{Deadline as _, HALF};
 use crate::{
     cluster::{
         consensus::{
@@ -185,7 +186,7 @@ impl Outbox {
         announce: watch::Sender<bool>,
         deadline: Instant,
     ) -> Outcome {
-        let halfway = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
+        let halfway = deadline.keeping(HALF);
         let Ok(conn) = links.connection(&Peer::Node(follower), ConnectionClass::Main, deadline).await else {
             return Outcome::Failed;
         };

@@ -15,6 +15,7 @@ use quoring_core::{ring::map::ClusterMap, ring::partitioner::AnyPartitioner};
 use tokio::time::{Instant, timeout};
 
 use super::shards::{MAX_MAP_RETRIES, MAX_PARALLEL_SHARDS, Shards, initial_as_of, min_as_of};
+use crate::runtime::deadline::{Deadline as _, HALF};
 use crate::{
     cluster::{router::Target, rpc::shard::Consistency},
     runtime::clock::Moment,
@@ -88,8 +89,8 @@ pub async fn page(
     // Everything before this position is on the page already, or was not wanted.
     let mut reached =
         after.as_ref().map_or(bounds.start, |(position, _)| bounds.start.max(Position(*position)));
-    let (began, first) = (Instant::now(), after.clone());
-    let soft_deadline = began + deadline.saturating_duration_since(began) / 2;
+    let first = after.clone();
+    let soft_deadline = deadline.keeping(HALF);
     let mut parallelism = 1;
     let mut map_retries = 0;
     let mut bytes = 0;

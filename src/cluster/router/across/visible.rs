@@ -11,6 +11,7 @@ use super::{
     tables::{self, TablePage},
 };
 use crate::cluster::rpc::shard::Consistency;
+use crate::runtime::deadline::{Deadline as _, HALF};
 
 /// The fewest rows that are read at once after hidden rows have left a page short.
 const REFILL_ROWS: u32 = 1_000;
@@ -37,7 +38,7 @@ pub async fn row_page(
     let mut page = RowPage { rows: Vec::new(), next: None, as_of };
     let Some(prefix) = narrowed(&selection.prefix, visible) else { return Ok(page) };
     let selection = Selection { prefix: prefix.to_owned(), ..selection.clone() };
-    let (soft_deadline, mut wanted, mut bytes) = (halfway_to(deadline), limit, 0_u32);
+    let (soft_deadline, mut wanted, mut bytes) = (deadline.keeping(HALF), limit, 0_u32);
     loop {
         let read = scan::page(shards, &selection, after, wanted, deadline).await?;
         page.as_of = min_as_of(page.as_of, read.as_of);
@@ -71,7 +72,7 @@ pub async fn table_page(
     if caller.may(|rights| rights.sees_all()) {
         return tables::page(shards, consistency, after, limit, deadline).await;
     }
-    let soft_deadline = halfway_to(deadline);
+    let soft_deadline = deadline.keeping(HALF);
     // The searches for rows may reach other replicas, so the age of the page is not known.
     let mut page = TablePage { names: Vec::new(), next: None, as_of: None };
     loop {
@@ -108,11 +109,6 @@ async fn has_row(
         return Err(Error::Unavailable(why.into()));
     }
     Ok(!rows.is_empty())
-}
-
-/// Returns the moment after which a page ends early.
-fn halfway_to(deadline: Instant) -> Instant {
-    deadline - deadline.saturating_duration_since(Instant::now()) / 2
 }
 
 /// Returns the longest prefix of all visible rows that begin with `wanted`; `None` if there can be no such

@@ -27,6 +27,7 @@ use crate::cluster::{
     },
     rpc::shard::{Consistency, UNEXPECTED_REPLY, decode_any_reply},
 };
+use crate::runtime::deadline::{Deadline as _, HALF};
 
 /// A keyspace, as one node reaches it. It is cheap to clone.
 #[derive(Clone)]
@@ -84,7 +85,8 @@ impl Keyspace {
         room_bytes: usize,
         deadline: Instant,
     ) -> Result<Answer, Failure> {
-        let (seen, now) = (self.seen.load(SeqCst), Instant::now());
+        let seen = self.seen.load(SeqCst);
+        let halfway = deadline.keeping(HALF);
         let read =
             |consistency, deadline| self.read(Question::Txn(txn.clone()), room_bytes, consistency, deadline);
         match read(Consistency::Stale, deadline).await {
@@ -92,7 +94,7 @@ impl Keyspace {
             Err(Failure::Refused(Refusal::FutureRevision)) => {}
             answer => return answer,
         }
-        match read(Consistency::Linearizable, now + (deadline - now) / 2).await {
+        match read(Consistency::Linearizable, halfway).await {
             Err(Failure::Failed(_)) => read(Consistency::Stale, deadline).await,
             answer => answer,
         }
@@ -117,10 +119,12 @@ impl Keyspace {
         room_bytes: usize,
         deadline: Instant,
     ) -> Result<Answer, Failure> {
-        let (request, began) = (self.encode(change, room_bytes), Instant::now());
+        let request = self.encode(change, room_bytes);
+        // An attempt that the deadline cuts off would have an unknown outcome.
+        let last_attempt = deadline.keeping(HALF);
         loop {
             match self.propose(&request, deadline).await {
-                Err(Failure::Refused(Refusal::Sweeping)) if has_time(began, deadline) => {
+                Err(Failure::Refused(Refusal::Sweeping)) if Instant::now() < last_attempt => {
                     Box::pin(self.sweep(deadline)).await.map_err(|_| Refusal::Sweeping)?;
                 }
                 answer => return answer,
@@ -154,7 +158,8 @@ impl Keyspace {
     }
 
     async fn propose(&self, request: &ShardRequest, deadline: Instant) -> Result<Answer, Failure> {
-        let (row, began) = (etcd::row(&self.name), Instant::now());
+        let row = etcd::row(&self.name);
+        let last_attempt = deadline.keeping(HALF);
         while let ShardReply::Command(reply, _) =
             self.router.attempt(ShardRef::Row(&row), request, deadline).await?
             && let (AnyReply::Added(AddedReply::Etcd(answer)), _) = decode_any_reply(&reply)?
@@ -162,7 +167,7 @@ impl Keyspace {
             if !matches!(answer, Err(Refusal::EntryFull)) {
                 return Ok(self.note(answer?));
             }
-            if !has_time(began, deadline) {
+            if Instant::now() >= last_attempt {
                 return Err(Error::Busy("the shard has too many large writes".into()).into());
             }
         }
@@ -243,10 +248,4 @@ impl Router {
 
 pub(super) fn unexpected() -> Error {
     Error::Unavailable(UNEXPECTED_REPLY.into())
-}
-
-/// Returns whether a refused write may be tried again. An attempt that the deadline cuts off would have an
-/// unknown outcome.
-fn has_time(began: Instant, deadline: Instant) -> bool {
-    began.elapsed() < (deadline - began) / 2
 }

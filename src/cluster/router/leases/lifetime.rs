@@ -34,6 +34,7 @@ use crate::cluster::{
     },
     rpc::shard::{Consistency, GetCell},
 };
+use crate::runtime::deadline::{Deadline as _, QUARTER};
 
 /// The number of rows among which the anchor of an idempotency key is the highest.
 const ANCHOR_CANDIDATES: u8 = 8;
@@ -135,8 +136,8 @@ async fn in_answering_shard<T>(
             (0..MAX_ID_DRAWS).map(|_| draw()).filter_map(|id| Some((shard(&id)?, id))).take(count).collect();
         let rows: Vec<String> = drawn.iter().map(|(_, id)| row_of(id)).collect();
         let rows: Vec<&str> = rows.iter().map(String::as_str).collect();
-        let patience = PLACEMENT_PATIENCE.min(deadline.saturating_duration_since(Instant::now()) / 4);
-        let failed = Box::pin(silent(shards, &rows, Instant::now() + patience)).await;
+        let soon = deadline.keeping(3.0 * QUARTER).min(Instant::now() + PLACEMENT_PATIENCE);
+        let failed = Box::pin(silent(shards, &rows, soon)).await;
         if let Some((_, id)) = drawn.into_iter().find(|(shard, _)| !failed.contains(shard)) {
             return id;
         }

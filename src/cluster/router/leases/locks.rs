@@ -33,6 +33,7 @@ use crate::cluster::{
     },
     rpc::shard::{Consistency, TypedQuery},
 };
+use crate::runtime::deadline::{Deadline as _, HALF};
 
 /// How long after a release the lease forgets the lock. A lease that takes it again at once has no need to.
 const DISMISSAL_DELAY: Duration = Duration::from_secs(1);
@@ -184,7 +185,7 @@ pub async fn show(
         let Some(lock) = read(shards, name, None, deadline).await? else { return Ok(None) };
         let holder = LeaseId::stored(lock.holder.clone());
         // Where a shard does not answer, the lock stays as it is, like the lease's cells.
-        let soon = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+        let soon = deadline.keeping(HALF);
         let has_ended = Instant::now() < soon && remaining(shards, &holder, soon).await == Ok(None);
         let ended = [EndedLease { id: lock.holder.clone(), members: vec![Member::Lock(name.into())] }];
         if !has_ended || reap(shards, &ended, soon).await != Ok(true) {

@@ -35,6 +35,7 @@ use crate::cluster::{
     },
     rpc::shard::Consistency,
 };
+use crate::runtime::deadline::{Deadline as _, HALF, THIRD};
 
 /// The most members in a page.
 pub(crate) const MAX_MEMBERS_PAGE: u32 = MAX_TXN_ITEMS as u32;
@@ -189,7 +190,7 @@ async fn make_room(
         let read = page(shards, lease, (after, MAX_MEMBERS_PAGE), deadline).await;
         let (members, next) = read.map_err(WriteError::Failed)?;
         // A member's shard may be down, and the others must still be dismissed.
-        let soon = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+        let soon = deadline.keeping(HALF);
         let standings = members.iter().zip(memberships(shards, lease, &members, soon).await);
         let if_stale = |(member, it)| if let Membership::Stale(op) = it { Some((member, *op)) } else { None };
         let stale: Vec<(&Member, RowOp)> = standings.filter_map(if_stale).collect();
@@ -229,7 +230,7 @@ pub(crate) async fn run_with_room<F: Future<Output = Result<ExtendedDecision, Wr
         WriteResult::Refused { op, .. } => write.ops.get(*op as usize).is_some_and(enrols),
         _ => false,
     };
-    let soon = deadline - deadline.saturating_duration_since(Instant::now()) / 3;
+    let soon = deadline.keeping(THIRD);
     let mut may_have_stale = true;
     loop {
         let decision = run(transaction.clone()).await?;

@@ -19,6 +19,7 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
+use crate::runtime::deadline::{Deadline as _, THIRD};
 use crate::{
     cluster::{
         peer::Peer,
@@ -53,7 +54,7 @@ pub(super) async fn judge(
 ) -> Result<(Preview, Option<Command>), Error> {
     rules::check_combination(&scenario.orders)?;
     let left = deadline.saturating_duration_since(Instant::now());
-    let (retry_until, latest) = (Instant::now() + left / 3, leave::within(left, deadline));
+    let (retry_until, latest) = (deadline.keeping(2.0 * THIRD), leave::within(left, deadline));
     loop {
         let permit = timeout_at(latest, permits.clone().acquire_owned()).await;
         let permit = permit.map_err(|_| Error::Busy("plans".into()))?;

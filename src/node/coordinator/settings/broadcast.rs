@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::{
     cluster::rpc::{Rpc, node::InstallMap},
     node::coordinator::state::Coordinator,
+    runtime::deadline::{Deadline as _, HALF},
 };
 
 /// How long a change waits for the answers of all nodes.
@@ -25,8 +26,8 @@ pub(super) async fn broadcast<R: Rpc + Sync>(
     call: &R,
     deadline: Instant,
 ) -> Result<Vec<(NodeId, String, Result<R::Reply, Error>)>, Error> {
-    let (nodes, now) = (coordinator.with_map(ClusterMap::members)?, Instant::now());
-    let soon = now + BROADCAST_TIMEOUT.min(deadline.saturating_duration_since(now) / 2);
+    let nodes = coordinator.with_map(ClusterMap::members)?;
+    let soon = deadline.keeping(HALF).min(Instant::now() + BROADCAST_TIMEOUT);
     let send = |(id, addr): (NodeId, String)| async move {
         let reply = timeout_at(soon, coordinator.node.router.call_worker(id, call, soon)).await;
         (id, addr, reply.unwrap_or_else(|late| Err(Error::Unknown(late.to_string()))))

@@ -28,6 +28,7 @@ use super::{
     shards::{MAX_MAP_RETRIES, Shards},
 };
 use crate::cluster::rpc::shard::TypedQuery;
+use crate::runtime::deadline::{Deadline as _, QUARTER};
 
 /// Reads up to `limit` items from a cursor on. A page ends early when half of its time is over, even without
 /// an item.
@@ -64,9 +65,8 @@ pub async fn small_ring_page(
     limit: u32,
     deadline: Instant,
 ) -> Option<RowPage> {
-    let now = Instant::now();
     let detail = if selection.values { Detail::Values } else { Detail::Headers };
-    let goal = Goal::new(selection, None, detail, limit, now + deadline.saturating_duration_since(now) / 4);
+    let goal = Goal::new(selection, None, detail, limit, deadline.keeping(3.0 * QUARTER));
     let list = by_any_map(shards, &Goal { only_small: true, ..goal }, Rounds::list).await.ok()?;
     let bytes: usize = list.items.iter().map(NameItem::size_bytes).sum();
     if list.next.is_some() || list.items.len() >= limit as usize || bytes >= MAX_PAGE_BYTES as usize {

@@ -16,6 +16,7 @@ use super::{
     ranges::{of_ordered_arc, within},
     selection::{NameCount, NameList, NameSelection},
 };
+use crate::runtime::deadline::{Deadline as _, HALF};
 use crate::{
     cluster::{
         router::{
@@ -62,7 +63,7 @@ impl<'a> Goal<'a> {
         deadline: Instant,
     ) -> Self {
         let rest = cursor.map(|cursor| NameRange::beyond(cursor, selection.reverse)).unwrap_or_default();
-        let soft_deadline = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+        let soft_deadline = deadline.keeping(HALF);
         Self { selection, rest, detail, limit, only_small: false, soft_deadline, deadline }
     }
 }
