@@ -22,6 +22,7 @@ use super::{
 use crate::{
     cluster::router::{Consistency, etcd::Failure},
     http::limits::{BACKEND_GRACE, MAX_ETCD_CALL_TIME},
+    runtime::deadline::{Deadline as _, QUARTER},
 };
 
 /// The first room for the answer to a range. A usual page of Kubernetes fits with its values.
@@ -67,13 +68,13 @@ impl<'c, 'o> Asker<'c, 'o> {
         };
         let end = end.unwrap_or(now + time.max(DEFAULT_ETCD_PATIENCE));
         // A write that began just before its deadline would have an unknown outcome.
-        let last_turn = end - (end - now).min(time) / 4;
+        let last_turn = end.keeping(QUARTER).max(end - time.mul_f64(QUARTER));
         let bytes = self.request_bytes.max(MIN_ETCD_WRITE_BYTES);
         let (turns, weight) = match ask {
-            _ if may_be_large => (&share.wide_reads, 1),
+            _ if may_be_large => (&share.range_reads, 1),
             Ask::Read(_) => (&share.reads, 1),
             Ask::Txn(txn, _) if !txn.writes() => (&share.reads, 1),
-            Ask::Txn(txn, _) if txn.is_wide() => (&share.wide_write_bytes, bytes),
+            Ask::Txn(txn, _) if txn.is_wide() => (&share.range_write_bytes, bytes),
             _ => (&share.write_bytes, bytes),
         };
         let Outbox { sink, memory, .. } = &mut *self.outbox;

@@ -11,7 +11,7 @@ use std::{
 };
 
 use metrics::{Counter, Gauge};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::{sync::Semaphore, time::Instant};
 
 use super::{
@@ -60,39 +60,13 @@ const MAX_UNRESERVED_NOTICES: usize = 40;
 const MAX_ETCD_SNAPSHOTS: usize = 3;
 
 /// The shares of a node, by keyspace.
+#[derive(Default)]
 pub(super) struct Shares {
     by_name: RwLock<BTreeMap<String, Arc<Share>>>,
     made: AtomicUsize,
-    pools: [Arc<Pool>; 14],
-    snapshots: Arc<Semaphore>,
-}
-
-impl Default for Shares {
-    fn default() -> Self {
-        let by_memory = |(bytes_each, range): (u64, RangeInclusive<usize>)| {
-            ((node_memory_bytes() / bytes_each) as usize).clamp(*range.start(), *range.end())
-        };
-        // A quarter of each budget is only for small bodies.
-        let part = |budget: Budget| budget.bytes() / 4 * 3;
-        let pools = [
-            Pool::new(by_memory(ETCD_CALLS), "calls"),
-            Pool::new(by_memory(ETCD_STREAMS), "streams"),
-            Pool::new(by_memory(ETCD_WATCH_UNITS), "watches"),
-            Pool::new(by_memory(ETCD_WRITE_BYTES), "bytes of writes"),
-            Pool::new(by_memory(ETCD_WRITE_BYTES) / 4, "bytes of writes with ranges"),
-            Pool::new(MAX_ETCD_RENEWALS, "renewals"),
-            Pool::new(MAX_ETCD_READS, "reads"),
-            Pool::new(MAX_ETCD_READS / 2, "reads of ranges"),
-            Pool::new(MAX_ETCD_BACKLOG_READS, "reads of history"),
-            Pool::new(MAX_UNRESERVED_NOTICES, "streams that wait for memory"),
-            Pool::new(part(RESPONSE_BUDGET) / 2, "bytes for lists"),
-            Pool::new(part(BODY_BUDGET), "bytes of requests"),
-            Pool::new(part(RESPONSE_BUDGET), "bytes of answers"),
-            Pool::new(part(EVENT_BUDGET), "bytes of events"),
-        ];
-        let snapshots = Arc::new(Semaphore::new(MAX_ETCD_SNAPSHOTS));
-        Self { by_name: RwLock::default(), made: AtomicUsize::new(0), pools, snapshots }
-    }
+    /// The pools by what they count. The first share makes them.
+    pools: Mutex<BTreeMap<&'static str, Arc<Pool>>>,
+    snapshots: OnceLock<Arc<Semaphore>>,
 }
 
 impl Shares {
@@ -107,28 +81,20 @@ impl Shares {
         if shares.len() >= MAX_NODE_KEYSPACES {
             return Err(Status::BUSY.because("too many keyspaces use this node"));
         }
-        let [
-            calls,
-            streams,
-            watches,
-            write_bytes,
-            wide_write_bytes,
-            renewals,
-            reads,
-            wide_reads,
-            backlog_reads,
-            notices,
-            rooms,
-            bodies,
-            responses,
-            events,
-        ] = self.pools.each_ref().map(Pool::allowance);
-        let part = |own, node: &MemoryBudget| Part {
-            own,
+        let allowance =
+            |most, what| self.pools.lock().entry(what).or_insert_with(|| Pool::new(most, what)).allowance();
+        let by_memory = |(bytes_each, range): (u64, RangeInclusive<usize>)| {
+            ((node_memory_bytes() / bytes_each) as usize).clamp(*range.start(), *range.end())
+        };
+        // A quarter of each budget is only for small bodies.
+        let shared = |budget: Budget| budget.bytes() / 4 * 3;
+        let part = |budget, node: &MemoryBudget, what| Part {
+            own: allowance(shared(budget), what),
             node: node.clone(),
             wait_limits: gateway.wait_limits.clone(),
             waiters: Arc::default(),
         };
+        let snapshots = self.snapshots.get_or_init(|| Arc::new(Semaphore::new(MAX_ETCD_SNAPSHOTS)));
         let make = || {
             let label = if self.made.fetch_add(1, Relaxed) < MAX_NODE_KEYSPACES { name } else { "" };
             Arc::new(Share {
@@ -136,21 +102,22 @@ impl Shares {
                 origin: Origin::default(),
                 table: [TABLE_PREFIX, name].concat(),
                 cluster_id: xxhash_rust::xxh3::xxh3_64(format!("{cluster}/{name}").as_bytes()) | 1,
-                calls,
-                streams,
-                watches,
-                write_bytes,
-                wide_write_bytes,
-                renewals,
-                reads,
-                wide_reads,
-                backlog_reads,
-                notices,
-                rooms,
-                snapshots: [Arc::new(Semaphore::new(1)), self.snapshots.clone()],
-                bodies: part(bodies, &gateway.body_memory),
-                responses: part(responses, &gateway.response_memory),
-                events: part(events, &gateway.event_memory),
+                calls: allowance(by_memory(ETCD_CALLS), "calls"),
+                streams: allowance(by_memory(ETCD_STREAMS), "streams"),
+                watches: allowance(by_memory(ETCD_WATCH_UNITS), "watches"),
+                write_bytes: allowance(by_memory(ETCD_WRITE_BYTES), "bytes of writes"),
+                range_write_bytes: allowance(by_memory(ETCD_WRITE_BYTES) / 4, "bytes of writes with ranges"),
+                renewals: allowance(MAX_ETCD_RENEWALS, "renewals"),
+                reads: allowance(MAX_ETCD_READS, "reads"),
+                range_reads: allowance(MAX_ETCD_READS / 2, "reads of ranges"),
+                backlog_reads: allowance(MAX_ETCD_BACKLOG_READS, "reads of history"),
+                notices: allowance(MAX_UNRESERVED_NOTICES, "streams that wait for memory"),
+                rooms: allowance(shared(RESPONSE_BUDGET) / 2, "bytes for lists"),
+                own_snapshot: Semaphore::new(1),
+                node_snapshots: snapshots.clone(),
+                bodies: part(BODY_BUDGET, &gateway.body_memory, "bytes of requests"),
+                responses: part(RESPONSE_BUDGET, &gateway.response_memory, "bytes of answers"),
+                events: part(EVENT_BUDGET, &gateway.event_memory, "bytes of events"),
                 counters: Counters { keyspace: label.to_owned(), ..Counters::default() },
                 watch_gauge: metrics::gauge!(ETCD_WATCHES, "keyspace" => label.to_owned()),
             })
@@ -176,11 +143,11 @@ pub(super) struct Share {
     pub(super) rooms: Allowance,
     pub(super) write_bytes: Allowance,
     /// Calls with ranges can wait long at their shard, so they have places of their own, as renewals do.
-    pub(super) wide_write_bytes: Allowance,
-    pub(super) wide_reads: Allowance,
+    pub(super) range_write_bytes: Allowance,
+    pub(super) range_reads: Allowance,
     pub(super) renewals: Allowance,
-    /// The keyspace's turn to send a snapshot, and the node's.
-    pub(super) snapshots: [Arc<Semaphore>; 2],
+    pub(super) own_snapshot: Semaphore,
+    pub(super) node_snapshots: Arc<Semaphore>,
     pub(super) bodies: Part,
     pub(super) responses: Part,
     pub(super) events: Part,

@@ -45,9 +45,9 @@ struct Exporter<'c, 'o> {
 
 pub(super) async fn send(call: &Call<'_>, inbox: Inbox<'_>, outbox: &mut Outbox<'_>) -> Result<(), Status> {
     inbox.first().await?;
-    let [own, node] = &call.share.snapshots;
+    let share = &call.share;
     let _turns = tokio::select! {
-        turns = async { (own.acquire().await, node.acquire().await) } => turns,
+        turns = async { (share.own_snapshot.acquire().await, share.node_snapshots.acquire().await) } => turns,
         () = outbox.sink.client_gone() => return Err(Status::GONE),
     };
     // It changes nothing, but it takes a copy of all keys away.
