@@ -1,25 +1,17 @@
-//! How the tenants of etcd's API share what a node has a bounded amount of. A tenant may hold four times as
-//! much as is still free. A lone tenant thus gets four fifths, and a newcomer never finds nothing. Under
-//! pressure, whatever is freed goes to the tenants that hold least.
-//!
-//! For example, A holds 800 of 1,000, and B arrives. B gets 160 at once. A's next calls wait while B's take
-//! the freed places, until each has about 444.
+//! How the tenants of etcd's API share what a node has a bounded amount of. A tenant may hold [`FREE_FACTOR`]
+//! times what is free, so under pressure whatever is freed goes to the tenants that hold least.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use tokio::{
-    sync::Notify,
-    time::{Instant, timeout_at},
-};
+use quoring_core::fair_share::FREE_FACTOR;
+use tokio::{sync::Notify, time::Instant};
 
 use super::error::{Kind, Problem};
+use crate::runtime::queue::Queue;
 
-/// A tenant may hold this many times what is free.
-pub(super) const TENANT_FREE_FACTOR: usize = 4;
-/// It may always hold this part of a pool, as a divisor. Tenants whose shards hang then keep no other
-/// waiting.
-const TENANT_FLOOR_DIVISOR: usize = 64;
+/// A tenant may always hold this part of a pool, so tenants whose shards hang keep no other waiting.
+const LEAST_SHARE_DIVISOR: usize = 64;
 
 /// An amount that all tenants share.
 pub(super) struct Pool {
@@ -35,8 +27,7 @@ pub(super) struct Allowance(Arc<Holder>);
 struct Holder {
     pool: Arc<Pool>,
     held: Mutex<usize>,
-    /// The tenant's calls wait here, in their order.
-    queue: tokio::sync::Mutex<()>,
+    queue: Queue,
 }
 
 /// An amount that is held until this is dropped.
@@ -51,29 +42,28 @@ impl Pool {
     }
 
     pub(super) fn allowance(self: &Arc<Self>) -> Allowance {
-        Allowance(Arc::new(Holder { pool: self.clone(), held: Mutex::new(0), queue: Default::default() }))
+        Allowance(Arc::new(Holder { pool: self.clone(), held: Mutex::new(0), queue: Queue::default() }))
     }
 }
 
 impl Allowance {
-    /// Returns what a call counts for. A huge one keeps out a second one, but no usual call.
-    fn count(&self, amount: usize) -> usize {
-        amount.min(self.0.pool.most * 2 / 3)
-    }
-
     fn exceeded(&self) -> Problem {
         let Pool { most, what, .. } = &*self.0.pool;
         Problem::new(Kind::Busy, format!("the keyspace has its share of this node's {most} {what}"))
     }
 
     fn grant(&self, amount: usize) -> Option<Permit> {
-        let (pool, amount) = (&self.0.pool, self.count(amount));
-        let (mut used, mut held) = (pool.used.lock(), self.0.held.lock());
-        let most = TENANT_FREE_FACTOR * pool.most.saturating_sub(*used + amount);
-        if *held > 0 && amount > 0 && *held + amount > most.max(pool.most / TENANT_FLOOR_DIVISOR) {
+        let pool = &self.0.pool;
+        // A huge call keeps out a second one, but no usual call.
+        let amount = amount.min(pool.most * 2 / 3);
+        let mut used = pool.used.lock();
+        let mut held = self.0.held.lock();
+        let most = FREE_FACTOR * pool.most.saturating_sub(*used + amount);
+        if *held > 0 && amount > 0 && *held + amount > most.max(pool.most / LEAST_SHARE_DIVISOR) {
             return None;
         }
-        (*used, *held) = (*used + amount, *held + amount);
+        *used += amount;
+        *held += amount;
         Some(Permit { holder: self.0.clone(), amount })
     }
 
@@ -84,7 +74,7 @@ impl Allowance {
 
     /// Takes an amount if that needs no wait, and passes no call that waits.
     pub(super) fn try_take(&self, amount: usize) -> Option<Permit> {
-        self.0.queue.try_lock().map(drop).ok().and_then(|()| self.grant(amount))
+        self.0.queue.is_empty().then(|| self.grant(amount))?
     }
 
     /// Takes an amount that a call can do without. It never overdraws the pool.
@@ -94,20 +84,8 @@ impl Allowance {
     }
 
     pub(super) async fn wait(&self, amount: usize, deadline: Instant) -> Result<Permit, Problem> {
-        if let Some(permit) = self.try_take(amount) {
-            return Ok(permit);
-        }
-        let wait = async {
-            let _head = self.0.queue.lock().await;
-            loop {
-                let freed = self.0.pool.freed.notified();
-                if let Some(permit) = self.grant(amount) {
-                    return permit;
-                }
-                freed.await;
-            }
-        };
-        Box::pin(timeout_at(deadline, wait)).await.map_err(|_| self.exceeded())
+        let grant = || self.grant(amount).ok_or(Duration::MAX);
+        self.0.queue.wait(&self.0.pool.freed, deadline, grant).await.ok_or_else(|| self.exceeded())
     }
 }
 
@@ -118,6 +96,7 @@ impl Permit {
 
     /// Takes over another permit of the same allowance.
     pub(super) fn merge(&mut self, mut other: Self) {
+        debug_assert!(Arc::ptr_eq(&self.holder, &other.holder));
         self.amount += std::mem::take(&mut other.amount);
     }
 

@@ -16,6 +16,7 @@ pub(crate) mod memory;
 pub mod metrics;
 pub(crate) mod patience;
 pub(crate) mod phrases;
+pub(crate) mod queue;
 pub(crate) mod read_cell;
 pub(crate) mod recent_log;
 pub(crate) mod rest;

@@ -1,11 +1,18 @@
-//! The one rule by which the owners of places share a table that is full. Watched tables, feeds, waiting
-//! requests and the queues of locks follow it.
+//! How the owners of places share a bounded table. Watched tables, feeds, waiting requests and the queues of
+//! locks take places back by the rule below. Calls and connections are bounded by `FREE_FACTOR`.
 //!
 //! Any owner may fill a table that has room, so a single application can use all of it. In a full table, an
 //! owner takes a place from the one that has most. For example, A has all 1,024 places and B asks for 600: B
 //! gets 512, and then both are refused. Neither can take the other's half.
 
 use std::collections::BTreeMap;
+
+/// Where no place can be taken back, an owner may hold this many times what is still free (the dynamic
+/// threshold of Choudhury and Hahne, 1998). A lone owner thus gets four fifths, and a newcomer never finds
+/// nothing: if A holds 800 of 1,000, B gets 160 at once, and then all that A frees until each has about 444.
+/// This constant is not for programs.
+#[doc(hidden)]
+pub const FREE_FACTOR: usize = 4;
 
 /// Returns whether an owner with `own` places may take a place that is in use from one with `theirs`. The
 /// other owner still has as many afterwards, so two owners never take a place back and forth.

@@ -16,7 +16,13 @@ use tokio::{
     time::{Instant, sleep_until, timeout_at},
 };
 
-use crate::cluster::rpc::shard::is_command;
+use crate::{
+    cluster::rpc::shard::is_command,
+    runtime::{
+        deadline::{Deadline as _, THIRD},
+        queue::Queue,
+    },
+};
 
 /// The weight from which a write is large, bytes.
 pub(super) const BULK_FROM_BYTES: usize = 64 << 10;
@@ -33,9 +39,6 @@ const FIRST_BULK_WINDOW_BYTES: usize = 4 << 20;
 
 /// A write that takes longer shrinks the window.
 const BULK_TARGET_TIME: Duration = Duration::from_millis(400);
-
-/// A write keeps one part in this many of its time for the log.
-const BULK_TIME_DIVISOR: u32 = 3;
 
 /// The rate of a node's large writes at the least debt of compactions, and at the most, bytes per second.
 const INDEBTED_RATES: [f64; 2] = [128e6, 1e6];
@@ -59,20 +62,20 @@ pub(super) struct NodePace(tokio::sync::Mutex<Option<Instant>>);
 impl NodePace {
     pub(super) async fn wait(&self, bytes: usize, debt: f64) {
         if debt > 0.0 {
-            let (mut next, [most, least]) = (self.0.lock().await, INDEBTED_RATES);
+            let [most, least] = INDEBTED_RATES;
+            let pause = Duration::from_secs_f64(bytes as f64 / (most * (least / most).powf(debt)));
+            let mut next = self.0.lock().await;
             sleep_until(next.unwrap_or_else(Instant::now)).await;
-            *next = Some(
-                Instant::now() + Duration::from_secs_f64(bytes as f64 / (most * (least / most).powf(debt))),
-            );
+            *next = Some(Instant::now() + pause);
         }
     }
 }
 
+#[derive(Default)]
 pub(super) struct Window {
     /// A queue for each power of two. Their heads take turns, so a put of 64 KiB passes waiting megabytes.
     by_size: [tokio::sync::Mutex<()>; 6],
-    /// Held by the write that enters next.
-    queue: tokio::sync::Mutex<()>,
+    queue: Queue,
     bytes: Mutex<Fill>,
     freed: Notify,
 }
@@ -89,20 +92,14 @@ pub(super) struct Admitted<'w> {
     since: Instant,
 }
 
-impl Default for Window {
+impl Default for Fill {
     fn default() -> Self {
-        let bytes = Mutex::new(Fill { used: 0, limit: FIRST_BULK_WINDOW_BYTES });
-        Self {
-            by_size: Default::default(),
-            queue: tokio::sync::Mutex::default(),
-            bytes,
-            freed: Notify::new(),
-        }
+        Self { used: 0, limit: FIRST_BULK_WINDOW_BYTES }
     }
 }
 
 impl Window {
-    /// Waits for room, and then for the node's `pace`.
+    /// Waits for room, and then for the node's `pace`. The write keeps some of its time for the log.
     pub(super) async fn enter(
         &self,
         bytes: usize,
@@ -112,16 +109,14 @@ impl Window {
         let wait = async {
             let size = (bytes / BULK_FROM_BYTES).max(1).ilog2() as usize;
             let _head = self.by_size[size.min(self.by_size.len() - 1)].lock().await;
-            let _first = self.queue.lock().await;
             let has_room = |fill: &Fill| fill.used == 0 || fill.used + bytes <= fill.limit;
-            while !has_room(&self.bytes.lock()) {
-                self.freed.notified().await;
-            }
+            let look = || has_room(&self.bytes.lock()).then_some(()).ok_or(Duration::MAX);
+            let _first = self.queue.lead(&self.freed, look).await;
             pace.await;
             self.bytes.lock().used += bytes;
             Admitted { window: self, bytes, since: Instant::now() }
         };
-        let latest = deadline - deadline.saturating_duration_since(Instant::now()) / BULK_TIME_DIVISOR;
+        let latest = deadline.keeping(THIRD);
         timeout_at(latest, wait).await.map_err(|_| Error::Busy("large writes to this shard".into()))
     }
 }
@@ -135,10 +130,8 @@ impl Drop for Admitted<'_> {
             false if fill.used + self.bytes > fill.limit => fill.limit + self.bytes / 4,
             false => fill.limit,
         };
-        *fill = Fill {
-            used: fill.used - self.bytes,
-            limit: limit.clamp(*BULK_WINDOW_BYTES.start(), *BULK_WINDOW_BYTES.end()),
-        };
+        fill.used -= self.bytes;
+        fill.limit = limit.clamp(*BULK_WINDOW_BYTES.start(), *BULK_WINDOW_BYTES.end());
         self.window.freed.notify_one();
     }
 }

@@ -1,10 +1,6 @@
 //! Limits how many of a gateway's request permits one shard may hold. Requests for a shard that does not
 //! answer stay until their deadline. Without a limit they would take all permits, and clients of healthy
-//! shards would be rejected.
-//!
-//! The limit is a dynamic threshold (Choudhury and Hahne, 1998, for buffers that queues share): a shard may
-//! have up to [`FREE_FACTOR`] times as many requests in flight as permits are free. A busy shard alone gets
-//! 4/5 of all permits, and one that falls silent leaves 1/5 to the others.
+//! shards would be rejected. A shard may have [`FREE_FACTOR`] requests in flight for each free permit.
 
 use std::sync::{
     Arc, OnceLock,
@@ -12,10 +8,8 @@ use std::sync::{
 };
 
 use quoring_api::{error::Error, ids::GroupId};
+use quoring_core::fair_share::FREE_FACTOR;
 use tokio::sync::Semaphore;
-
-/// In-flight requests allowed per free permit; see the module.
-const FREE_FACTOR: usize = 4;
 
 /// Requests that a shard may always have in flight, however few permits are free.
 const MIN_REQUESTS: usize = 16;

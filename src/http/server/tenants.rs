@@ -1,21 +1,17 @@
 //! Keeps one tenant of etcd's API from taking all connections of a node.
 //!
 //! A tenant is the common name of a client certificate whose token selects a keyspace. Without any token,
-//! only a gRPC call shows a tenant.
-//!
-//! A tenant may hold four times as many connections as the node still has room for, as in
-//! [`allowance`](crate::http::allowance). For example, a controller leaks clients at a node with 6,000 free
-//! places. The controller gets 4,800 of them, a second one gets 960, and the other tenants still connect.
-//!
-//! Other certificates have no limit, because a whole fleet of HTTP clients may share one.
+//! only a gRPC call shows a tenant. A tenant may hold [`FREE_FACTOR`] connections for each free place. Other
+//! certificates have no limit, because a whole fleet of HTTP clients may share one.
 
 use std::{collections::HashMap, future::pending, sync::Arc};
 
 use parking_lot::Mutex;
+use quoring_core::fair_share::FREE_FACTOR;
 use tokio::sync::watch;
 
 use crate::{
-    http::{allowance::TENANT_FREE_FACTOR, context::Gateway, keyspace_tokens::only_keyspace},
+    http::{context::Gateway, keyspace_tokens::only_keyspace},
     runtime::{metrics::HTTP_CONNECTIONS_REFUSED_TOTAL, throttle::Throttle},
 };
 
@@ -52,7 +48,7 @@ impl Tenants {
             (holder.connections - 1, holder.has_called.subscribe())
         };
         let _place = Place(self, name);
-        if others <= TENANT_FREE_FACTOR * room || is_tenant == Some(false) {
+        if others <= FREE_FACTOR * room || is_tenant == Some(false) {
             return pending().await;
         }
         // A client may open all its connections before its first call.
