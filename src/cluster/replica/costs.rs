@@ -24,12 +24,12 @@ pub(super) fn of_write(command: &[u8]) -> Option<(String, Claim)> {
     let proposal = postcard::from_bytes::<AnyProposal<&str, &[u8]>>(command).ok()?;
     let Added(AddedProposal::Etcd(write) | AddedProposal::WideEtcd(write)) = proposal else { return None };
     let (lane, keys, ranges) = match &write.change {
-        Change::Txn(txn) if txn.is_wide() => (Lane::WideWrite, keys_of(txn), ranges_of(txn)),
+        Change::Txn(txn) if txn.is_wide() => (Lane::RangeWrite, keys_of(txn), ranges_of(txn)),
         Change::Txn(txn) => (Lane::Write, keys_of(txn), 0),
         Change::Grant { .. } | Change::Compact(_) | Change::Age => (Lane::Write, 1, 0),
         Change::Renew(_) => (Lane::Renewal, 1, 0),
         Change::Revoke(_) | Change::Expire(_) => (Lane::Ending, 1, 0),
-        _ => (Lane::WideWrite, 1, 0),
+        _ => (Lane::RangeWrite, 1, 0),
     };
     let cost = REQUEST_COST + KEY_COST * keys.saturating_sub(1) + BYTE_COST * command.len() as u32;
     Some((write.keyspace, Claim { lane, cost, ranges }))
