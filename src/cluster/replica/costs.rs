@@ -19,7 +19,7 @@ const BYTE_COST: Duration = Duration::from_nanos(16);
 pub(super) fn of_write(tenant: &Tenant, bytes: usize) -> Claim {
     let lane = match tenant.work {
         Work::Bounded => Lane::Write,
-        Work::Unbounded => Lane::WideWrite,
+        Work::Unbounded => Lane::RangeWrite,
         Work::Renewal => Lane::Renewal,
         Work::Ending => Lane::Ending,
     };
