@@ -7,7 +7,7 @@ use std::{env, path::Path, process::Command};
 
 /// What the binary is built from. A commit that changes none of it needs no new build, so the binary may name
 /// an earlier commit with the same sources.
-const SOURCES: [&str; 14] = [
+const SOURCES: [&str; 15] = [
     ".cargo/config.toml",
     "Cargo.lock",
     "Cargo.toml",
@@ -21,6 +21,7 @@ const SOURCES: [&str; 14] = [
     "crates/etcd/Cargo.toml",
     "crates/etcd/src",
     "raft-store/Cargo.toml",
+    "raft-store/build.rs",
     "raft-store/src",
 ];
 

@@ -60,6 +60,8 @@ mod runtime;
 mod scrub;
 mod stats;
 pub mod types;
+#[doc(hidden)]
+pub mod version;
 
 mod codec;
 mod disk;

@@ -16,9 +16,10 @@ use tokio::sync::oneshot;
 use crate::{
     codec::entry::{self, ENTRY_OVERHEAD_BYTES},
     error::StoreError,
-    log::{Logs, group::LogGroup, op::Completion, read},
+    log::{Logs, deferred, group::LogGroup, op::Completion, read},
     state::engine::Data,
     types::{Entry, LogId, TypeConfig, Vote},
+    version::READS_AHEAD,
 };
 
 /// One group's log. Clones share the same log; only one of them may write.
@@ -27,11 +28,19 @@ pub struct RaftLog {
     logs: Arc<Logs>,
     data: Arc<Data>,
     group: Arc<LogGroup>,
+    defers_commands: bool,
 }
 
 impl RaftLog {
     pub(crate) fn new(logs: Arc<Logs>, data: Arc<Data>, group: Arc<LogGroup>) -> RaftLog {
-        RaftLog { logs, data, group }
+        RaftLog { logs, data, group, defers_commands: false }
+    }
+
+    /// Lets `entries_stream` leave the commands in the log, where [`crate::StateMachine`] reads them. No
+    /// other state machine can apply such entries, so this is not for programs.
+    #[doc(hidden)]
+    pub fn deferring_commands(self) -> RaftLog {
+        RaftLog { defers_commands: READS_AHEAD, ..self }
     }
 
     /// The group's number.
@@ -92,8 +101,8 @@ impl RaftLogReader<TypeConfig> for RaftLog {
         Ok(self.entries(start, end, false).await?)
     }
 
-    /// Returns nothing if the first entry is purged. openraft may purge while a stream that it has given up
-    /// still reads, and that stream would send the later entries as if they began at `start`.
+    /// Returns nothing if the first entry is purged. openraft's alpha may purge while a stream that it has
+    /// given up still reads, and that stream would send the later entries as if they began at `start`.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let entries = self.entries(start, end, true).await?;
         let has_start = entries.first().is_some_and(|first| first.log_id.index == start);
@@ -118,7 +127,8 @@ impl RaftLogReader<TypeConfig> for RaftLog {
                 Ok(entries) if entries.is_empty() => return None,
                 Ok(entries) => {
                     let next = entries.last().map_or(end, |entry| entry.log_id.index + 1);
-                    (entries.into_iter().map(Ok).collect(), next)
+                    let show = |entry| Ok(if log.defers_commands { deferred::defer(entry) } else { entry });
+                    (entries.into_iter().map(show).collect(), next)
                 }
                 Err(error) => (vec![Err(io::Error::from(error))], end),
             };

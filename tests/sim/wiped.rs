@@ -4,7 +4,7 @@
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 use quoring::{
     cluster::{
-        consensus::types::{LogId, VoteRequest, VoteResponse},
+        consensus::types::{LogId, VoteResponse},
         peer::{ConnectionClass, Peer},
     },
     node::headless::HeadlessNode,
@@ -212,7 +212,9 @@ fn a_candidate_below_the_floor_gets_no_vote() {
         let (me, candidate) = (number(world, wiped), number(world, spare));
         let mut wanted = leader_vote(voted.leader_id.term + 1, candidate.0);
         wanted.committed = false;
-        let vote_request = |last| (VoteRequest::new(wanted, Some(last)), None::<NodeId>);
+        // The form of `consensus/forms.rs`, and no leader that is known to be down.
+        let marked = |last, is_transfer| (wanted, Some(last), is_transfer, None::<NodeId>);
+        let vote_request = |last| marked(last, false);
 
         // The replica votes for no candidate until it knows that there is no leader.
         let deadline = world.now + ELECTIONS_MS;
@@ -228,10 +230,8 @@ fn a_candidate_below_the_floor_gets_no_vote() {
             call::<TransferLeaderResponse<TypeConfig>>(world, wiped, TRANSFER, shard, &transfer)?.is_err()
         );
         world.ticks(ELECTIONS_MS / 10)?;
-        for lease in [true, false] {
-            let (mut request, gone) = vote_request(below);
-            request.leadership_transfer = lease;
-            let told = call::<VoteResponse>(world, wiped, VOTE, shard, &(request, gone))?;
+        for is_transfer in [true, false] {
+            let told = call::<VoteResponse>(world, wiped, VOTE, shard, &marked(below, is_transfer))?;
             assert!(told.is_ok_and(|told| !told.vote_granted), "it votes for one that lacks what it had");
         }
         assert_eq!(store.vote(shard.0), Some(voted), "it has promised nothing, not to itself either");

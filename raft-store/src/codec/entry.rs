@@ -158,10 +158,8 @@ pub fn decode_membership(bytes: &mut impl Buf) -> Result<Membership, StoreError>
             .map_err(|_| StoreError::Decode { what, reason: "an address is not UTF-8" })?;
         nodes.insert(id, Node { addr, store });
     }
-    Membership::new(configs, nodes).map_err(|_| StoreError::Decode {
-        what,
-        reason: "a configuration is empty, or names an unknown node",
-    })
+    crate::version::membership(configs, nodes)
+        .ok_or(StoreError::Decode { what, reason: "a configuration is empty, or names an unknown node" })
 }
 
 /// Appends a membership and the id of its entry.

@@ -6,6 +6,7 @@ mod batch;
 mod changes;
 mod checkpoint;
 mod counters;
+pub(crate) mod deferred;
 pub(crate) mod engine;
 pub(crate) mod group;
 mod index;

@@ -16,7 +16,7 @@ use openraft::{EntryPayload, OptionalSend};
 use crate::{
     error::{Fatal, StoreError},
     gate::Stage,
-    log::Logs,
+    log::{Logs, deferred::Commands},
     state::{
         engine::{Data, blocking},
         fork::{self, SnapshotContents},
@@ -209,8 +209,10 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
         let mut waiting = Waiting::new();
         let mut txn = Txn::new(&data, &logs, space.id);
         let mut pending = false;
+        let mut commands = Commands::default();
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
+            let entry = commands.restore(&logs, self.group.id, entry, entries.size_hint().0).await?;
             if !pending {
                 data.until_writable().await;
             }

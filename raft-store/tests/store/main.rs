@@ -10,6 +10,7 @@ mod blobs;
 mod common;
 mod corruption;
 mod crash;
+mod deferred;
 mod durable_seq;
 mod floors;
 mod forks;

@@ -9,12 +9,11 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{Config, OptionalSend, SnapshotPolicy};
 use parking_lot::Mutex;
 use raft_store::types::{Node, TypeConfig, Vote};
+use raft_store::version::CallReply;
 use raft_store::{SnapshotData, StateMachine, Store};
 use tempfile::TempDir;
 use tokio::time::interval;
@@ -68,7 +67,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<CallReply, RPCError<TypeConfig>> {
         Ok(self.target()?.0.append_entries(rpc).await.map_err(failed)?)
     }
 
@@ -113,7 +112,9 @@ async fn start(network: &Network, group: u64, id: u64, store: &Store) -> Raft {
     let machine = store.machine(group, Kv::default()).unwrap();
     let links = Links(network.clone(), group);
     let config = Arc::new(config.validate().unwrap());
-    let raft = Raft::new(id, config, links, store.log(group), machine).await.unwrap();
+    // Both ways to read the commands must give the same state.
+    let log = if id == 2 { store.log(group) } else { store.log(group).deferring_commands() };
+    let raft = Raft::new(id, config, links, log, machine).await.unwrap();
     network.0.lock().insert((group, id), (raft.clone(), store.clone()));
     raft
 }

@@ -14,7 +14,8 @@ use openraft::{
 use quoring_api::ids::NodeId;
 use raft_store::{
     Fork, SnapshotContents,
-    types::{Membership, Node, StoredMembership, TypeConfig, leader_vote},
+    types::{Node, StoredMembership, TypeConfig, leader_vote},
+    version,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -72,10 +73,15 @@ form! {
     |(term, node, committed)| Vote { committed, ..leader_vote(term, node) }
 }
 
+// A transfer does not say which leader has ordered it. The voter names its own (`election/votes.rs`).
 form! {
     VoteRequest as Sent<(Vote, Option<LogId>, bool)>,
-    |request| (request.vote, request.last_log_id, request.leadership_transfer).to_sent(),
-    |(vote, last, leadership_transfer)| Self { leadership_transfer, ..Self::new(value(vote)?, value(last)?) }
+    |request| (request.vote, request.last_log_id, version::is_transfer(request)).to_sent(),
+    |(vote, last, is_transfer)| {
+        let vote = value(vote)?;
+        let request = Self::new(vote, value(last)?);
+        if is_transfer { version::as_transfer(request, vote) } else { request }
+    }
 }
 
 form! {
@@ -180,7 +186,7 @@ form! {
         last_log_id: value(sent.last)?,
         last_membership: StoredMembership::new(
             value(sent.membership_entry)?,
-            Membership::new(sent.voter_sets, sent.members).ok()?
+            version::membership(sent.voter_sets, sent.members)?
         ),
     }
 }

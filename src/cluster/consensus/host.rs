@@ -286,7 +286,7 @@ impl Host {
         let machine = AnyMachine(machine);
         let machine = self.store.machine(id.0, machine).map_err(|error| failed(&error))?;
         let config = Arc::new(config(id).validate().map_err(|error| failed(&error))?);
-        let raft = Raft::new(me.0, config, transport, self.store.log(id.0), machine)
+        let raft = Raft::new(me.0, config, transport, self.store.log(id.0).deferring_commands(), machine)
             .await
             .map_err(|error| failed(&error))?;
         self.heartbeats.set_me(me);
@@ -437,7 +437,7 @@ fn config(id: GroupId) -> openraft::Config {
         install_snapshot_timeout: u64::try_from(SNAPSHOT_TIMEOUT.as_millis()).unwrap_or(u64::MAX),
         // A restarted replica's applied state may be older than the state it served before.
         enable_leader_restore: Some(false),
-        backoff: "50ms 100ms 200ms ...1s".into(),
+        backoff: raft_store::version::backoff("50ms 100ms 200ms ...1s"),
         ..openraft::Config::default()
     }
 }

@@ -7,12 +7,12 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use openraft::{
-    ChangeMembers, Precondition, ServerState,
+    EntryPayload, Precondition, ServerState,
     errors::{ClientWriteError, RaftError},
 };
 use quoring_api::{error::Error, ids::NodeId};
 use quoring_core::quorum::is_majority;
-use raft_store::types::Node;
+use raft_store::types::{Membership, Node, StoredMembership};
 use tokio::time::Instant;
 
 use super::{
@@ -33,6 +33,44 @@ pub enum MembershipProgress {
     Done,
     /// A step was taken, or a learner is catching up: call again.
     InProgress,
+}
+
+/// A change of the members.
+enum Change {
+    AddLearner(u64, Node),
+    /// Makes these members the voters, and removes the other voters.
+    Voters(BTreeSet<u64>),
+    RemoveLearners(BTreeSet<u64>),
+}
+
+impl Change {
+    /// Returns the next membership, or `None` if the change does not fit the current one.
+    ///
+    /// **Each step keeps one set of voters, and has at most two.** Reads, recovery and the nodes of earlier
+    /// releases rely on that. openraft's own steps may skip the joint configuration, or add a third set.
+    fn step_from(&self, current: &Membership) -> Option<Membership> {
+        let present = current.get_joint_config();
+        let last = present.last()?.clone();
+        let voter_sets = match self {
+            Self::Voters(wanted) if present.contains(wanted) => vec![wanted.clone()],
+            Self::Voters(wanted) => vec![last, wanted.clone()],
+            // A new learner also ends a joint configuration, whose old voters then stay as learners.
+            Self::AddLearner(..) | Self::RemoveLearners(_) => vec![last],
+        };
+        let leaves = |id: &u64| match self {
+            Self::AddLearner(..) => false,
+            Self::Voters(_) => {
+                present.iter().any(|set| set.contains(id)) && !voter_sets.iter().any(|set| set.contains(id))
+            }
+            Self::RemoveLearners(unwanted) => unwanted.contains(id),
+        };
+        let staying = current.nodes().filter(|(id, _)| !leaves(id));
+        let mut members: BTreeMap<u64, Node> = staying.map(|(id, node)| (*id, node.clone())).collect();
+        if let Self::AddLearner(id, node) = self {
+            members.entry(*id).or_insert_with(|| node.clone());
+        }
+        raft_store::version::membership(voter_sets, members)
+    }
 }
 
 impl Group {
@@ -73,7 +111,7 @@ impl Group {
         }
         let member = |id: &&NodeId| status.voters.contains(id) || status.learners.contains(id);
         if let Some((id, node)) = wanted.iter().find(|(id, _)| !member(id)) {
-            return self.propose_members(ChangeMembers::AddNodes([(id.0, node.clone())].into())).await;
+            return self.propose_members(Change::AddLearner(id.0, node.clone())).await;
         }
         let caught_up = |id: &NodeId| {
             // A learner that has never answered has no entries, however short the log is.
@@ -98,33 +136,41 @@ impl Group {
             let voters = target.iter().map(|id| id.0).collect();
             // If this leader is to leave, its successor completes the change.
             *self.proposed_voters.lock() = wanted.contains_key(&self.me).then_some(target);
-            return self.propose_members(ChangeMembers::ReplaceAllVoters(voters)).await;
+            return self.propose_members(Change::Voters(voters)).await;
         }
         let unwanted = status.learners.iter().map(|id| id.0).collect();
-        self.propose_members(ChangeMembers::RemoveNodes(unwanted)).await
+        self.propose_members(Change::RemoveLearners(unwanted)).await
     }
 
-    /// Proposes a change, but **only in a term in which this leader has committed an entry**. That entry
-    /// reaches a majority of the present voters, who then refuse a candidate with an earlier leader's
-    /// uncommitted change. Our version of openraft lacks this barrier.
+    /// Proposes the steps of a change, but **only in a term in which this leader has committed an entry**.
+    /// That entry reaches a majority of the present voters, who then refuse a candidate with an earlier
+    /// leader's uncommitted change. `append_membership` has this barrier in both versions of openraft.
     ///
     /// For example, the joint voters ABC and ACD are committed. C appends ACD, and is cut off. The new leader
     /// A takes the move back. Without the barrier, A and B commit ABC and further writes, while C and D
     /// elect C. With it, D has A's entry first. `tests/models/membership.rs` explores both.
-    async fn propose_members(&self, change: ChangeMembers<u64, Node>) -> Result<MembershipProgress, Error> {
+    async fn propose_members(&self, change: Change) -> Result<MembershipProgress, Error> {
         let Some(applied) = self.reader.applied() else { return Ok(MembershipProgress::InProgress) };
-        // openraft compares the leader as it appends, so no election can come in between.
-        let barrier = Precondition::CommittedLeaderId { committed_leader_id: applied.leader_id };
-        // A new learner also ends a joint configuration, whose old voters then stay as learners.
-        let retains = matches!(change, ChangeMembers::AddNodes(_));
-        match self.raft.change_membership_if(change, retains, [barrier]).await {
-            Ok(_) | Err(RaftError::APIError(ClientWriteError::PreconditionFailed(_))) => {
-                Ok(MembershipProgress::InProgress)
+        let mut current = self.metrics(|metrics| StoredMembership::clone(&metrics.membership_config));
+        loop {
+            let Some(next) = change.step_from(current.membership()) else {
+                return Ok(MembershipProgress::InProgress);
+            };
+            // The caller has decided by this leader's state. If either is outdated, it decides again.
+            let leader = Precondition::CommittedLeaderId { committed_leader_id: applied.leader_id };
+            let members = Precondition::LastMembershipLogId { last_membership_log_id: *current.log_id() };
+            match self.raft.append_membership(next.clone(), EntryPayload::Blank, [leader, members]).await {
+                Ok(written) if next.get_joint_config().len() > 1 => {
+                    current = StoredMembership::new(Some(written.log_id), next);
+                }
+                Ok(_) | Err(RaftError::APIError(ClientWriteError::PreconditionFailed(_))) => {
+                    return Ok(MembershipProgress::InProgress);
+                }
+                Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
+                    return Err(Error::NotLeader { leader: forward.leader_id.map(NodeId) });
+                }
+                Err(error) => return Err(Error::Unavailable(error.to_string())),
             }
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
-                Err(Error::NotLeader { leader: forward.leader_id.map(NodeId) })
-            }
-            Err(error) => Err(Error::Unavailable(error.to_string())),
         }
     }
 
@@ -173,5 +219,36 @@ impl Group {
         let answer = self.links.call(&to, ConnectionClass::Control, method::APPEND_ONE, body, deadline).await;
         let answer = answer.ok().and_then(|answer| wire::read::<Answer<AppendResponse>>(&answer).ok());
         matches!(answer, Some(Ok(AppendResponse::Success)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn members(voter_sets: &[&[u64]], learners: &[u64]) -> Option<Membership> {
+        let voter_sets = voter_sets.iter().map(|set| set.iter().copied().collect()).collect();
+        Some(Membership::new_with_defaults(voter_sets, learners.iter().copied()))
+    }
+
+    #[test]
+    fn each_step_keeps_a_set_of_voters_and_has_at_most_two() {
+        let voters = |ids: &[u64]| Change::Voters(ids.iter().copied().collect());
+        let plain = members(&[&[1, 2, 3]], &[4]).unwrap();
+        let joint = members(&[&[1, 2, 3], &[1, 3, 4]], &[5]).unwrap();
+        let steps = [
+            (&plain, voters(&[1, 2, 3, 4]), members(&[&[1, 2, 3], &[1, 2, 3, 4]], &[])),
+            (&plain, voters(&[1, 2]), members(&[&[1, 2, 3], &[1, 2]], &[4])),
+            (&plain, voters(&[1, 9]), None),
+            (&plain, Change::RemoveLearners([4].into()), members(&[&[1, 2, 3]], &[])),
+            (&plain, Change::RemoveLearners([3].into()), None),
+            (&joint, voters(&[1, 3, 4]), members(&[&[1, 3, 4]], &[5])),
+            (&joint, voters(&[1, 2, 3]), members(&[&[1, 2, 3]], &[5])),
+            (&joint, voters(&[1, 5]), members(&[&[1, 3, 4], &[1, 5]], &[])),
+            (&joint, Change::AddLearner(6, Node::default()), members(&[&[1, 3, 4]], &[2, 5, 6])),
+        ];
+        for (from, change, to) in steps {
+            assert_eq!(change.step_from(from), to, "from {from}");
+        }
     }
 }

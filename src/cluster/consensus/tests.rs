@@ -1,4 +1,4 @@
-//! The faults that openraft 0.10.2 has fixed do not reach a group (decision 48).
+//! The faults of openraft's alpha do not reach a group (decision 48).
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,6 +7,7 @@ use quoring_api::ids::NodeId;
 use raft_store::{
     Gate, Options, Stage,
     types::{Membership, Node, leader_vote},
+    version::as_transfer,
 };
 use tokio::time::timeout;
 
@@ -72,7 +73,7 @@ async fn a_leader_changes_no_members_before_an_entry_of_its_term() {
     gate.hold(Stage::Apply, group.id().0);
     let vote = Vote { committed: false, ..leader_vote(5, 0) };
     let last_log_id = group.reader().applied();
-    let request = VoteRequest { vote, last_log_id, leadership_transfer: true };
+    let request = as_transfer(VoteRequest::new(vote, last_log_id), group.metrics(|metrics| metrics.vote));
     assert!(group.raft.vote(request).await.unwrap().vote_granted);
     group.raft.trigger().elect(false).await.unwrap();
     until(&group, |metrics| metrics.last_log_index == Some(2)).await;
@@ -119,6 +120,7 @@ async fn the_entries_after_a_snapshot_that_ends_inside_the_log_are_applied() {
     until_applied(&group, 6).await;
     accept(&group.raft, append(Some(6), 9, 9)).await.unwrap();
     until_applied(&group, 9).await;
+    assert_eq!(group.metrics(|metrics| metrics.snapshot), None, "the log has made the snapshot needless");
 }
 
 #[tokio::test]

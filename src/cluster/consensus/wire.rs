@@ -292,7 +292,7 @@ mod tests {
     #[test]
     fn votes_have_fixed_bytes() {
         let vote = Vote { committed: false, ..leader_vote(300, 2) };
-        let request = VoteRequest { vote, last_log_id: Some(id(4)), leadership_transfer: true };
+        let request = raft_store::version::as_transfer(VoteRequest::new(vote, Some(id(4))), vote);
         let gone: LeaderDownHint = Some(NodeId(7));
         let text = "ac02 02 00 | 01 ac02 02 04 | 01 | 01 07";
         check(&message(GROUP, &(request.clone(), gone)), &format!("0807060504030201 | {text}"));

@@ -33,7 +33,10 @@ use openraft::{
     raft::TransferLeaderRequest,
 };
 use quoring_api::{error::Error, ids::NodeId};
-use raft_store::types::{Node, TypeConfig};
+use raft_store::{
+    types::{Node, TypeConfig},
+    version::{as_transfer, is_transfer},
+};
 use tokio::time::Instant;
 
 use super::{CONFIRM_DOWN_TIMEOUT, heartbeat::Heartbeats};
@@ -76,18 +79,18 @@ impl Group {
     /// Answers a vote request.
     ///
     /// openraft's lease never ends (`host::config`), as openraft does not see the heartbeats that this node
-    /// relies on. Marking the request as a leadership transfer bypasses it.
+    /// relies on. Marking the request as a transfer from this replica's leader bypasses it. If another leader
+    /// arrives between the two calls, openraft may refuse the vote, which is always safe.
     pub(crate) async fn vote(&self, heartbeats: &Heartbeats, body: &[u8]) -> Answer<VoteResponse> {
-        let (mut request, leader_down): (VoteRequest, LeaderDownHint) = wire::read(body)?;
-        let may_grant =
-            request.leadership_transfer || self.may_grant_vote(heartbeats, &request, leader_down).await;
+        let (request, leader_down): (VoteRequest, LeaderDownHint) = wire::read(body)?;
+        let may_grant = is_transfer(&request) || self.may_grant_vote(heartbeats, &request, leader_down).await;
         if !may_grant || !self.meets_floor(request.last_log_id) {
             let (vote, last) = self.vote_and_last_log_id().await?;
             return Ok(VoteResponse::new(vote, last, false));
         }
-        request.leadership_transfer = true;
         let _vote_lock = self.vote_lock.lock().await;
-        self.raft.vote(request).await.map_err(|error| error.to_string())
+        let (leased, _) = self.vote_and_last_log_id().await?;
+        self.raft.vote(as_transfer(request, leased)).await.map_err(|error| error.to_string())
     }
 
     /// Returns whether this node may grant a vote: only if it does not hear the group's leader. That keeps a
@@ -148,8 +151,7 @@ impl Group {
         let _vote_lock = self.vote_lock.lock().await;
         let Some((_, last)) = self.candidacy().await.filter(|(now, _)| now == vote) else { return };
         let nobody = raft_store::types::leader_vote(vote.leader_id.term + 1, 0);
-        let mut request = VoteRequest::new(Vote { committed: false, ..nobody }, last);
-        request.leadership_transfer = true;
+        let request = as_transfer(VoteRequest::new(Vote { committed: false, ..nobody }, last), *vote);
         if self.raft.vote(request).await.is_ok_and(|answer| answer.vote_granted) {
             self.start_election().await;
         }

@@ -448,14 +448,16 @@ impl Group {
             let matched = metrics.replication.iter().flatten();
             inactive_for
                 .retain(|id, _| metrics.state == ServerState::Leader && membership.get_node(&id.0).is_some());
+            let voters: BTreeSet<NodeId> = membership.voter_ids().map(NodeId).collect();
+            let members = membership.nodes().map(|(id, _)| NodeId(*id));
             Status {
                 leader: metrics.current_leader.map(NodeId),
                 term: metrics.current_term,
                 commit: metrics.local_committed.as_ref().map_or(0, |id| id.index),
                 applied: metrics.last_applied.as_ref().map_or(0, |id| id.index),
                 last: metrics.last_log_index.unwrap_or(0),
-                voters: membership.voter_ids().map(NodeId).collect(),
-                learners: membership.learner_ids().map(NodeId).collect(),
+                learners: members.filter(|id| !voters.contains(id)).collect(),
+                voters,
                 committed_voters: committed.voter_ids().map(NodeId).collect(),
                 committed_in_current_term: self.has_committed_in_current_term(metrics),
                 joint: membership.get_joint_config().len() > 1,
@@ -526,6 +528,7 @@ impl Group {
     pub(super) async fn stop(&self) {
         // Fails only if the replica's task has panicked, and then it has stopped.
         let _ = self.raft.shutdown().await;
+        self.signals.streams.end_all();
     }
 
     /// Returns the voters in the latest membership.

@@ -10,7 +10,10 @@ use quoring_api::{
     error::Error,
     ids::NodeId,
 };
-use raft_store::types::{Command, Membership, Node, leader_vote};
+use raft_store::{
+    types::{Command, Membership, Node, leader_vote},
+    version::append_response,
+};
 
 use super::Group;
 use crate::cluster::consensus::{
@@ -105,7 +108,7 @@ impl Group {
         ];
         // The replica commits them as leader, when they are on its disk.
         let append = AppendRequest { vote, prev_log_id: last, entries, leader_commit: last };
-        match self.raft.append_entries(append).await.map_err(|error| failed(&error))? {
+        match append_response(self.raft.append_entries(append).await.map_err(|error| failed(&error))?) {
             AppendResponse::Success => Ok(()),
             other => Err(failed(&other)),
         }

@@ -14,6 +14,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quoring_api::ids::NodeId;
+use raft_store::version::append_response;
 use tokio::sync::mpsc;
 
 use super::acks::Acks;
@@ -93,8 +94,8 @@ impl Follower {
     }
 }
 
-/// Passes an append to openraft, unless it is one that only a leader's abandoned stream sends. Our version of
-/// openraft would accept both kinds:
+/// Passes an append to openraft, unless it is one that only a leader's abandoned stream sends. A leader on
+/// openraft's alpha sends both kinds, and openraft does not check for a gap:
 ///
 /// - The stream has read the log during a purge. For example, it sends the entries from 9 on as those that
 ///   follow entry 4, which would leave a gap in this log.
@@ -108,15 +109,15 @@ pub(crate) async fn accept(raft: &Raft, request: AppendRequest) -> Answer<Append
     if request.leader_commit.is_some_and(|commit| commit.leader_id > request.vote.leader_id) {
         return Err("a message has an entry of a later leader than its sender".into());
     }
-    raft.append_entries(request).await.map_err(|fatal| fatal.to_string())
+    raft.append_entries(request).await.map(append_response).map_err(|fatal| fatal.to_string())
 }
 
 /// Installs a snapshot in a replica that runs, after an empty append that names and commits its last entry.
 ///
-/// If the log has that entry, the append makes the snapshot needless, and openraft drops it. Our version
+/// If the log has that entry, the append makes the snapshot needless, and openraft drops it. The alpha
 /// would install it, and then forget that the entries after it can be applied. The append also waits for the
 /// commands that openraft has postponed, behind which it would apply entries that the snapshot has purged.
-/// And it waits for the log's sync, which openraft's answer to a needless snapshot does not.
+/// And it waits for the log's sync, which the alpha's answer to a needless snapshot does not.
 ///
 /// Conflicting entries below the snapshot's last one stay until the purge. After a crash in between, the
 /// store resets such a log when it opens.

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{
-    FutureExt, Stream, StreamExt,
+    Stream, StreamExt,
     future::{Either, ready},
     stream,
 };
@@ -22,8 +22,9 @@ use quoring_api::ids::{GroupId, NodeId};
 use raft_store::{
     SnapshotData,
     types::{Node, TypeConfig},
+    version::{CallReply, StreamReply, call_reply, stream_reply},
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{
     ahead::{Append, Outbox},
@@ -35,13 +36,10 @@ use crate::{
         consensus::{
             forms::Form,
             snapshot::{throttle::SnapshotThrottle, transfer},
-            types::{
-                AppendRequest, AppendResponse, AppendResult, RpcError, Snapshot, SnapshotResponse, Vote,
-                VoteRequest, VoteResponse,
-            },
+            types::{AppendRequest, RpcError, Snapshot, SnapshotResponse, Vote, VoteRequest, VoteResponse},
             wire::{self, method},
         },
-        peer::{ConnectionClass, Links, Peer},
+        peer::{CallError, ConnectionClass, Links, Peer},
     },
     runtime::metrics::SNAPSHOT_FAILURES_TOTAL,
 };
@@ -119,18 +117,22 @@ impl RaftNetworkV2<TypeConfig> for Sender {
     async fn append_entries(
         &mut self,
         request: AppendRequest,
-        _option: RPCOption,
-    ) -> Result<AppendResponse, RpcError> {
+        option: RPCOption,
+    ) -> Result<CallReply, RpcError> {
         self.signals.sent_commit.raise(request.leader_commit.as_ref());
         let body = wire::append(self.group, 0, self.signals.replicated_index.get(), &request);
-        self.ask(method::APPEND_ONE, body).await
+        // openraft sends a member no further heartbeat until this call ends.
+        let response = timeout(option.hard_ttl(), self.ask(method::APPEND_ONE, body)).await;
+        let response = response.map_err(|_| rpc_error(&CallError::Timeout))??;
+        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        Ok(call_reply(response, request.prev_log_id, last))
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult, RpcError>>, RpcError>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamReply, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
@@ -138,13 +140,15 @@ impl RaftNetworkV2<TypeConfig> for Sender {
             return stream_append_sequential(self, input, option);
         }
         Box::pin(async move {
-            // openraft pauses between its attempts only where the input is polled for the first request:
-            // connecting before that would retry without a pause.
+            // openraft's alpha pauses between its attempts only where the input is polled for the first
+            // request: connecting before that would retry without a pause.
             let mut input = input;
             let Some(first) = input.next().await else {
                 return Ok::<BoxStream<'s, _>, _>(Box::pin(stream::empty()));
             };
             self.check_not_paused().map_err(RpcError::from)?;
+            // Before the connection, so that a stream which openraft has closed cannot replace its successor.
+            let mut outrun = Box::pin(self.signals.streams.open(self.member));
             // One session stays on one connection, whose order is the session's order.
             let deadline = Instant::now() + CONTROL_TIMEOUT;
             let conn = self.links.connection(&self.to, ConnectionClass::Main, deadline).await;
@@ -165,20 +169,22 @@ impl RaftNetworkV2<TypeConfig> for Sender {
                 Either::Right(Box::pin(async move { outbox.shorten(group, conn_id, request).await }))
             };
             let mut session = Session::new(self.group, &self.signals, conn, first.vote);
-            let mut outrun = Box::pin(self.signals.streams.open(self.member).fuse());
             tokio::select! {
                 biased;
                 append = shorten(first) => session.take(append),
                 () = &mut outrun => return Err(outrun_error()),
             }
-            let state = (session, Some(input.then(shorten)), outrun);
-            let answers = stream::unfold(state, |(mut session, mut requests, mut outrun)| async move {
+            let state = Some((session, Some(input.then(shorten)), outrun));
+            let answers = stream::unfold(state, |state| async move {
+                let (mut session, mut requests, mut outrun) = state?;
                 let answer = tokio::select! {
                     biased;
                     () = &mut outrun => Err(outrun_error()),
                     answer = session.next(&mut requests) => answer?,
                 };
-                Some((answer, (session, requests, outrun)))
+                // openraft reads a closed stream to its end, and a failed session would repeat its error.
+                let state = matches!(answer, Ok(Ok(_))).then_some((session, requests, outrun));
+                Some((answer.map(stream_reply), state))
             });
             Ok::<BoxStream<'s, _>, _>(Box::pin(answers))
         })

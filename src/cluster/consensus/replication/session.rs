@@ -29,8 +29,8 @@ const MAX_APPENDS_IN_FLIGHT: usize = 32;
 /// Maximum number of entries whose confirmation is delayed. With more, a member would not count as caught up.
 const MAX_DEFERRED_ENTRIES: u64 = CAUGHT_UP_ENTRIES / 2;
 
-/// A stream that omits committed entries in this many requests in a row was overtaken by a purge. openraft
-/// would ask the log for those entries for ever, so the session fails, and the member gets a snapshot.
+/// A stream that omits committed entries in this many requests in a row was overtaken by a purge. openraft's
+/// alpha would ask the log for those entries for ever, so the session fails, and the member gets a snapshot.
 const STARVED_REQUESTS: u32 = 3;
 
 /// Timeout of an append, from when it was sent or a large frame on the connection last made progress:

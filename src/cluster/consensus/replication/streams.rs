@@ -7,7 +7,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    future::pending,
     sync::Arc,
 };
 
@@ -23,17 +22,15 @@ pub(crate) struct Streams {
 }
 
 impl Streams {
-    /// Registers the stream to a member. The future ends when that stream has to.
+    /// Registers the stream to a member. The future ends when that stream has to, as when a newer one has
+    /// taken its place.
     pub(super) fn open(&self, member: NodeId) -> impl Future<Output = ()> + Send + use<> {
         let (sender, receiver) = oneshot::channel();
         let mut streams = self.open.lock();
         streams.retain(|_, sender| !sender.is_closed());
         streams.insert(member, sender);
         async move {
-            // A newer stream has taken its place, and openraft ends this one itself.
-            if receiver.await.is_err() {
-                pending::<()>().await;
-            }
+            let _ = receiver.await;
         }
     }
 
@@ -50,6 +47,12 @@ impl Streams {
     /// Returns whether a member is to get no entries and no new snapshot.
     pub(crate) fn is_paused(&self, member: NodeId) -> bool {
         self.paused.lock().contains(&member)
+    }
+
+    /// Ends the streams of a group that has stopped. openraft would wait for their answers, and meanwhile
+    /// keep the store open.
+    pub(crate) fn end_all(&self) {
+        self.open.lock().clear();
     }
 
     /// Ends the stream to a member, and returns whether there was one.
