@@ -1,13 +1,13 @@
 #!/usr/bin/env python3
 """Runs the tests of a release against the libraries of the working tree:
 
-    cargo test --locked --features otlp --no-run --message-format json | .ci/released_tests.py RELEASE [TARGET…]
+    .ci/released_tests.py RELEASE [TARGET…] <MESSAGES
 
 These tests are Rust programs that were written against the release. They notice a change of behaviour, which the
 compiler in .ci/compatible cannot. tests/releases/left-out.toml lists the tests that do not run.
 
-Cargo would compile the workspace again for a second tree. So rustc compiles only the tests, and links them with the
-libraries that cargo's messages name.
+.ci/released builds the libraries, and passes cargo's JSON messages. The tests read files of their own release, so
+rustc compiles them in its tree, and links them with the libraries that those messages name.
 """
 
 import argparse
