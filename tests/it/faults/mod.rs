@@ -23,6 +23,7 @@ mod log_compaction;
 mod lost_backups;
 mod majority;
 mod merges;
+mod mixed_consensus;
 mod pause;
 mod remedies;
 mod restored_leases;
