@@ -19,7 +19,6 @@ pub(crate) mod phrases;
 pub(crate) mod queue;
 pub(crate) mod read_cell;
 pub(crate) mod recent_log;
-pub(crate) mod rest;
 pub(crate) mod shell;
 pub mod tasks;
 pub mod throttle;

@@ -17,6 +17,7 @@ use super::{
 use crate::{
     cluster::consensus::{AHEAD_FROM_BYTES, Admission},
     runtime::{
+        deadline::{Deadline as _, HALF},
         tasks::spawn_blocking,
         trace::{self, Phase},
     },
@@ -99,7 +100,7 @@ impl Admitted<'_> {
 async fn wait_for_room(group: &ShardReplica, grows: bool, deadline: Instant) -> Result<(), Error> {
     trace::enter(Phase::Queue);
     // The refusal has to reach the gateway before the deadline, or the outcome is unknown there.
-    let until = Instant::now() + MAX_ROOM_WAIT.min(deadline.saturating_duration_since(Instant::now()) / 2);
+    let until = deadline.keeping(HALF).min(Instant::now() + MAX_ROOM_WAIT);
     let why = loop {
         let room = group.room();
         match if grows { room.growth } else { room.others } {

@@ -45,7 +45,9 @@ pub(super) async fn run_query(
         return run_blocking(host.scan_permit(deadline), read).await;
     }
     // Most queries are a few lookups in memory: handing them to another thread would cost more than that.
-    if !is_long && let Some(evaluation) = run_briefly(host, group, key_range, query, now, deadline).await? {
+    if !is_long
+        && let Brief::Done(evaluation) = run_briefly(host, group, key_range, query, now, deadline).await?
+    {
         return Ok(evaluation);
     }
     let (group, query, memory) = (group.clone(), query.clone(), LocalShards::of(host).row_memory.nothing());
@@ -77,7 +79,7 @@ pub(super) async fn run_in_turn<'g>(
             yield_now().await;
         }
         let began = Instant::now();
-        if let Some(evaluation) = run_briefly(host, group, key_range, query, now, deadline).await? {
+        if let Brief::Done(evaluation) = run_briefly(host, group, key_range, query, now, deadline).await? {
             turn.finish(began.elapsed() * READ_WORK_FACTOR);
             return Ok(evaluation);
         }
@@ -94,6 +96,13 @@ pub(super) async fn run_in_turn<'g>(
     Ok(evaluation)
 }
 
+/// The outcome of an attempt to evaluate a query in a short time.
+enum Brief {
+    /// This is `None` if the shard lacks a part of the range.
+    Done(Option<Answered>),
+    TooLong,
+}
+
 /// Evaluates a query unless that takes long.
 async fn run_briefly(
     host: &Host,
@@ -102,13 +111,13 @@ async fn run_briefly(
     query: &Query,
     now: Timestamp,
     deadline: Instant,
-) -> Result<Option<Option<Answered>>, Error> {
+) -> Result<Brief, Error> {
     let mut needs_disk = false;
     let inline = disk_waits::watch(|uses_files| {
         needs_disk = !uses_files;
         run_inline(group, key_range, query, now, uses_files)
     })?;
-    if inline.is_some() || !needs_disk {
+    if matches!(inline, Brief::Done(_)) || !needs_disk {
         return Ok(inline);
     }
     // Many threads may wait for the disk, but few may scan. A long read begins again as a scan.
@@ -132,19 +141,19 @@ async fn run_blocking<T: Send + 'static>(
     result.await.map_err(unavailable)?
 }
 
-/// Evaluates a query on the calling thread; `None` if that would take long.
+/// Evaluates a query on the calling thread, unless that would take long.
 fn run_inline(
     group: &ShardReplica,
     key_range: KeyRange,
     query: &Query,
     now: Timestamp,
     uses_files: bool,
-) -> Result<Option<Option<Answered>>, Error> {
+) -> Result<Brief, Error> {
     let view =
         if uses_files { ShardView::bounded(group.reader()) } else { ShardView::cached(group.reader()) };
     let view = view.map_err(unavailable)?;
     let evaluation = run_on_view(&view, group, key_range, query, now);
-    if view.exceeded_budget() { Ok(None) } else { evaluation.map(Some) }
+    if view.exceeded_budget() { Ok(Brief::TooLong) } else { evaluation.map(Brief::Done) }
 }
 
 fn run_on_view(

@@ -9,7 +9,7 @@
 use std::{collections::VecDeque, time::Duration};
 
 use parking_lot::Mutex;
-use quoring_core::shard::reads::{self, Confirm};
+use quoring_core::shard::reads::{self, Confirm, JournalPlace};
 use raft_store::random;
 use tokio::time::Instant;
 
@@ -95,16 +95,18 @@ impl Journal {
     }
 
     /// Returns the place of a read that is about to take its view.
-    pub(super) fn place(&self) -> (u64, u64) {
+    pub(super) fn place(&self) -> JournalPlace {
         let state = &mut *self.0.lock();
         state.last_read = Some(Instant::now());
-        (*state.id.get_or_insert_with(random::value), state.shown)
+        debug_assert!(state.shown <= state.applied, "an entry is shown before it is recorded");
+        JournalPlace { id: *state.id.get_or_insert_with(random::value), shown: state.shown }
     }
 
     /// Returns whether no entry has changed a cell of a read.
     pub(super) fn confirms(&self, read: &Confirm) -> bool {
         let state = self.0.lock();
-        let Some((_, shown)) = read.ticket.place.filter(|(id, _)| Some(*id) == state.id) else {
+        let Some(JournalPlace { shown, .. }) = read.ticket.place.filter(|place| Some(place.id) == state.id)
+        else {
             return false;
         };
         let later = state.applied.checked_sub(shown).map_or(usize::MAX, |count| count as usize);

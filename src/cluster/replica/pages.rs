@@ -18,6 +18,7 @@ use quoring_core::shard::request::{Answer, Answered, Query};
 use tokio::time::{Instant, timeout_at};
 
 use super::{locks::Pending, shard::ShardReplica, waiting};
+use crate::runtime::deadline::{Deadline as _, HALF};
 
 /// A page with a higher limit costs more than a wait for the intents that are not stuck, so it waits first.
 const MAX_TENTATIVE_ROWS: u32 = 128;
@@ -66,7 +67,7 @@ async fn until_stuck(
     let young = intents.iter().filter(|intent| intent.stuck_at > now);
     let Some(until) = young.clone().map(|intent| intent.stuck_at).max() else { return Ok(()) };
     let released = waiting::until_released(replica, young.map(|it| it.release.clone()).collect(), deadline);
-    timeout_at(until.min(now + (deadline - now) / 2), released).await.unwrap_or(Ok(()))
+    timeout_at(until.min(deadline.keeping(HALF)), released).await.unwrap_or(Ok(()))
 }
 
 /// Returns the names of the item that stands for a row.

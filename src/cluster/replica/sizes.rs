@@ -18,10 +18,9 @@ use raft_store::Reader;
 use tokio::time::Instant;
 
 use super::view::{ShardView, unreadable};
-use crate::runtime::rest::Rest;
 
-/// The rest after drawing a profile, while the files of its space keep changing.
-const PROFILE_REST: Rest = Rest::Times(10);
+/// The rest after drawing a profile, while the files of its space keep changing, as a multiple of the work.
+const PROFILE_REST_FACTOR: u32 = 10;
 
 /// A lump is looked for again once its shard's size has changed by one part in this many.
 const LUMP_CHANGE_DIVISOR: u64 = 16;
@@ -171,7 +170,7 @@ impl Sizes {
             return Ok(drawn.profile.clone());
         }
         let profile = Arc::new(Profile::draw(&view(state)?, &size_of(state))?);
-        let rests_until = Instant::now() + PROFILE_REST.after(began.elapsed());
+        let rests_until = Instant::now() + began.elapsed() * PROFILE_REST_FACTOR;
         *drawn = Some(Drawn { profile: profile.clone(), rests_until });
         Ok(profile)
     }

@@ -41,8 +41,8 @@ const UNSEEN_LOCK_PAUSE: Duration = Duration::from_millis(20);
 pub(crate) const URGENT_AGE_MS: u32 = u32::MAX;
 
 /// Proposes a write when its rows are free, and again while its reply is `Locked`. Only a `Prepare` ends with
-/// that reply, and a command of several rows that meets a stuck lock: its gateway divides it, so that the other
-/// rows do not wait.
+/// that reply, and a command of several rows that meets a stuck lock: its gateway divides it, so that the
+/// other rows do not wait.
 pub(super) async fn write(
     (group, epoch): (&ShardReplica, Epoch),
     rows: &Rows<'_>,

@@ -420,8 +420,8 @@ pub(crate) fn decode_write_reply(bytes: &[u8]) -> Result<(Reply, Option<Version>
 
 /// Works as [`decode_write_reply`], for any response.
 ///
-/// Every response passes here, so this is the one place where `Forgotten` becomes its error. A caller that took
-/// it for an unexpected response would repeat the write until its deadline.
+/// Every response passes here, so this is the one place where `Forgotten` becomes its error. A caller that
+/// took it for an unexpected response would repeat the write until its deadline.
 pub(crate) fn decode_shard_response(bytes: &[u8]) -> Result<(Response, Option<Version>), Error> {
     match Response::decode(bytes).map_err(|_| unreadable())? {
         (Response::Forgotten, _) => Err(error_text::forgotten()),

@@ -1,5 +1,5 @@
-//! The one way in which a log changes a shard. Every request goes through [`Request::apply`], which returns the
-//! response and what the replica has to do beyond the shard's keys.
+//! The one way in which a log changes a shard. Every request goes through [`Request::apply`], which returns
+//! the response and what the replica has to do beyond the shard's keys.
 
 use quoring_api::{
     command::{Command, EntryTime, Reply, Split, Timestamp},
@@ -197,7 +197,8 @@ impl<T: AsRef<str>, B: AsRef<[u8]>> Request<T, B> {
         }
     }
 
-    /// Tries the request without any effect, and returns whether it needs space, so that a full disk refuses it.
+    /// Tries the request without any effect, and returns whether it needs space, so that a full disk refuses
+    /// it.
     pub fn grows(&self, view: &impl View, shard: AnyShard, now: Timestamp) -> Result<bool, Fatal> {
         match self {
             Self::Command { command, .. } => super::growth::grows(view, shard, command, now),

@@ -65,7 +65,7 @@ pub(super) fn read_cells<V: View>(
     key_range: KeyRange,
     subject: Subject<'_>,
     Times { now, at_least }: Times,
-    read: &dyn Fn(&Reader<'_, V>) -> Result<QueryResult, Fatal>,
+    find: &dyn Fn(&Reader<'_, V>) -> Result<QueryResult, Fatal>,
 ) -> Result<Option<Reading>, Fatal> {
     let AnyShard { group, partitioner } = shard;
     let meta = &Meta::read(view, shard)?;
@@ -97,7 +97,7 @@ pub(super) fn read_cells<V: View>(
         now,
         needs_time_commit: Slot::new(false),
     };
-    let mut result = read(&reader)?;
+    let mut result = find(&reader)?;
     leases::add_notes(view, shard, meta.revised, subject, &mut result)?;
     let is_settled = match row {
         _ if meta.txn_and_index.intents == 0 => true,

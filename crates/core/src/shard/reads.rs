@@ -67,9 +67,16 @@ pub enum Answer {
 /// What a shard needs to confirm a read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ticket {
-    /// The id of the replica's journal, and the number of its entries that the read is known to show.
-    pub place: Option<(u64, u64)>,
+    pub place: Option<JournalPlace>,
     pub first_expiry: Option<Timestamp>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JournalPlace {
+    /// The id of the replica's journal.
+    pub id: u64,
+    /// The number of its entries that the read is known to show.
+    pub shown: u64,
 }
 
 /// Asks whether some cells are as they were read.
@@ -137,7 +144,8 @@ mod tests {
         let read =
             Read { writes: Vec::new(), extension: Extension::default(), max_bytes: 5, needs_ticket: true };
         check(&encode_plain(&read, &[]), "00 | 00*9 | 05 01");
-        let ticket = Ticket { place: Some((2, 3)), first_expiry: Some(Timestamp(4)) };
+        let ticket =
+            Ticket { place: Some(JournalPlace { id: 2, shown: 3 }), first_expiry: Some(Timestamp(4)) };
         let confirm = Confirm { ticket, cells: vec![["r", "t", "d"].map(String::from)], ranges: Vec::new() };
         check(&encode_plain(&confirm, &[]), "01 02 03 01 04 | 01 01 'r' 01 't' 01 'd' | 00");
         let evaluated = Evaluated { results: Vec::new(), size: Size::default() };

@@ -53,8 +53,8 @@ pub struct Applied {
     pub effects: Vec<Effect>,
 }
 
-/// Applies the next proposal of an entry. Call [`CommandRun::finish`] after the last one. [`Reply`] cannot say
-/// that an answer is forgotten, so that is `KeyReused` here.
+/// Applies the next proposal of an entry. Call [`CommandRun::finish`] after the last one. [`Reply`] cannot
+/// say that an answer is forgotten, so that is `KeyReused` here.
 pub fn apply(
     run: &mut CommandRun,
     state: &mut impl State,
@@ -67,7 +67,8 @@ pub fn apply(
 }
 
 /// Evaluates a query as of the shard's latest entry, and says whether a TTL that it met has ended by `now`.
-/// A query without a row applies to `key_range`. Returns `None` if the shard lacks a part of the requested data.
+/// A query without a row applies to `key_range`. Returns `None` if the shard lacks a part of the requested
+/// data.
 pub fn read<V: View + ?Sized>(
     view: &V,
     shard: impl Into<AnyShard>,

@@ -174,8 +174,8 @@ impl<'a, T: Deserialize<'a>, B: Deserialize<'a>> Request<T, B> {
 }
 
 impl Response {
-    /// Encodes the response, and then the shard's version counter, which an older node ignores. The response of
-    /// a keyspace ends with its work, which only [its own node](take_work_us) sees.
+    /// Encodes the response, and then the shard's version counter, which an older node ignores. The response
+    /// of a keyspace ends with its work, which only [its own node](take_work_us) sees.
     pub fn encode(&self, version: Option<Version>, work_us: Option<u64>) -> Bytes {
         use quoring_api::command::Reply::{Done, Step};
         let is_bare = matches!(self, Self::Plain(reply) if !matches!(reply, Done(_) | Step(_)));
