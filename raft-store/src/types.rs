@@ -4,41 +4,16 @@
 use std::fmt;
 
 use bytes::Bytes;
+use openraft::OptionalSend;
 use openraft::raft::responder::Responder;
 use openraft::vote::{RaftLeaderId, RaftVote};
-use openraft::{OptionalSend, RaftTypeConfig};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 /// Type configuration: node numbers are `u64`, commands and replies are opaque bytes, the runtime is tokio.
-// openraft's macro for this supports only its own responders.
+// `version.rs` has the associated types.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TypeConfig;
-
-impl RaftTypeConfig for TypeConfig {
-    type D = Command;
-    type R = Replies;
-    type NodeId = u64;
-    type Node = Node;
-    type Term = u64;
-    type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
-    type Vote = openraft::impls::Vote<Self::LeaderId>;
-    crate::version::payload_types!();
-    type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
-    type Responder<T>
-        = OnComplete<T>
-    where
-        T: OptionalSend + 'static;
-    type Batch<T>
-        = openraft::impls::InlineBatch<T>
-    where
-        T: OptionalSend + 'static;
-    #[cfg(not(feature = "simulation"))]
-    type AsyncRuntime = openraft::impls::TokioRuntime;
-    #[cfg(feature = "simulation")]
-    type AsyncRuntime = crate::runtime::Runtime;
-    type ErrorSource = openraft::impls::BoxedErrorSource;
-}
 
 /// Callback for the outcome of a write. It runs where the outcome is known, with no channel and no task
 /// between the state machine and the caller that waits. It must not block. If it is dropped without a call,

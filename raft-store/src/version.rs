@@ -6,14 +6,49 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use openraft::{OptionalSend, RaftTypeConfig, vote::RaftLeaderId};
+
 #[cfg(not(stable_openraft))]
 pub use self::alpha::*;
 #[cfg(stable_openraft)]
 pub use self::stable::*;
-use crate::types::{Membership, Node, TypeConfig};
+use crate::types::{Command, Membership, Node, OnComplete, Replies, TypeConfig};
 
 type AppendResult = openraft::raft::StreamAppendResult<TypeConfig>;
 type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
+
+// The alpha's macro for this supports only its own responders.
+impl RaftTypeConfig for TypeConfig {
+    type D = Command;
+    type R = Replies;
+    type NodeId = u64;
+    type Node = Node;
+    type Term = u64;
+    type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
+    type Vote = openraft::impls::Vote<Self::LeaderId>;
+    #[cfg(stable_openraft)]
+    type Membership = Membership;
+    #[cfg(stable_openraft)]
+    type MembershipEdit = openraft::ChangeMembers<u64, Node>;
+    #[cfg(stable_openraft)]
+    type Payload = openraft::EntryPayload<Command, Membership>;
+    #[cfg(not(stable_openraft))]
+    type Payload = openraft::EntryPayload<Command, u64, Node>;
+    type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
+    type Responder<T>
+        = OnComplete<T>
+    where
+        T: OptionalSend + 'static;
+    type Batch<T>
+        = openraft::impls::InlineBatch<T>
+    where
+        T: OptionalSend + 'static;
+    #[cfg(not(feature = "simulation"))]
+    type AsyncRuntime = openraft::impls::TokioRuntime;
+    #[cfg(feature = "simulation")]
+    type AsyncRuntime = crate::runtime::Runtime;
+    type ErrorSource = openraft::impls::BoxedErrorSource;
+}
 
 /// Returns a membership, unless a set of voters is empty or names no member. The stable version would accept
 /// an empty set.
@@ -32,17 +67,6 @@ mod stable {
 
     use super::{AppendResult, VoteRequest};
     use crate::types::{LogId, TypeConfig, Vote};
-
-    /// The items of [`TypeConfig`] that describe memberships and payloads.
-    macro_rules! payload_types {
-        () => {
-            type Membership = Membership;
-            type MembershipEdit = openraft::ChangeMembers<u64, Node>;
-            type Payload = openraft::EntryPayload<Command, Membership>;
-        };
-    }
-
-    pub(crate) use payload_types;
 
     /// Whether openraft reads entries into memory long before it applies them.
     pub(crate) const READS_AHEAD: bool = true;
@@ -131,14 +155,6 @@ mod stable {
 mod alpha {
     use super::{AppendResult, VoteRequest};
     use crate::types::{LogId, TypeConfig, Vote};
-
-    macro_rules! payload_types {
-        () => {
-            type Payload = openraft::EntryPayload<Command, u64, Node>;
-        };
-    }
-
-    pub(crate) use payload_types;
 
     pub(crate) const READS_AHEAD: bool = false;
 
