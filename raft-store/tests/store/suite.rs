@@ -1,28 +1,25 @@
 //! openraft's own suite for storage, on disk and in memory.
 //!
 //! The suite purges entries that were never applied. This crate refuses that, because it would lose them in
-//! production. The log here therefore lets the state machine apply them before it purges.
+//! production. The log here therefore has a state machine of its own, which applies them before the purge.
+//! The suite gets that of another group, because it also needs a state that lags behind the purge.
 
 use std::io;
-use std::sync::Arc;
 
-use futures_util::Stream;
 use openraft::EntryPayload;
 use openraft::OptionalSend;
-use openraft::storage::{EntryResponder, IOFlushed, LogState, RaftLogStorage, RaftStateMachine};
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
-use raft_store::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote};
-use raft_store::{Options, RaftLog, SnapshotBuilder, SnapshotData, StateMachine, Store};
+use raft_store::types::{Entry, LogId, TypeConfig, Vote};
+use raft_store::{Options, RaftLog, StateMachine, Store};
 use tempfile::TempDir;
-use tokio::sync::Mutex;
 
 use crate::common::{Kv, apply, small, try_open};
 
-type Shared = Arc<Mutex<StateMachine<Kv>>>;
+type SuiteMachine = StateMachine<Kv>;
 type StorageError = openraft::StorageError<TypeConfig>;
 
-struct SuiteLog(RaftLog, Shared);
-struct SuiteMachine(Shared);
+struct SuiteLog(RaftLog, SuiteMachine);
 
 impl RaftLogStorage<TypeConfig> for SuiteLog {
     type LogReader = RaftLog;
@@ -60,47 +57,13 @@ impl RaftLogStorage<TypeConfig> for SuiteLog {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
-        let mut machine = self.1.lock().await;
+        let machine = &mut self.1;
         let applied = machine.applied_state().await?.0;
         if applied.is_none_or(|applied| applied.index < log_id.index) {
             assert!(self.0.purge(log_id).await.is_err(), "purged what was not applied");
-            apply(&mut *machine, vec![Entry { log_id, payload: EntryPayload::Blank }]).await?;
+            apply(machine, vec![Entry { log_id, payload: EntryPayload::Blank }]).await?;
         }
         self.0.purge(log_id).await
-    }
-}
-
-impl RaftStateMachine<TypeConfig> for SuiteMachine {
-    type SnapshotData = SnapshotData;
-    type SnapshotBuilder = SnapshotBuilder;
-
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        self.0.lock().await.applied_state().await
-    }
-
-    async fn apply<Strm>(&mut self, entries: Strm) -> Result<(), io::Error>
-    where
-        Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
-    {
-        self.0.lock().await.apply(entries).await
-    }
-
-    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        self.0.lock().await.get_snapshot_builder().await
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta,
-        snapshot: SnapshotData,
-    ) -> Result<(), io::Error> {
-        self.0.lock().await.install_snapshot(meta, snapshot).await
-    }
-
-    async fn get_current_snapshot(
-        &mut self,
-    ) -> Result<Option<openraft::alias::SnapshotOf<TypeConfig, SnapshotData>>, io::Error> {
-        self.0.lock().await.get_current_snapshot().await
     }
 }
 
@@ -113,9 +76,9 @@ impl StoreBuilder<TypeConfig, SuiteLog, SuiteMachine, (Store, Option<TempDir>)> 
         let dir = self.on_disk.then(|| TempDir::new().unwrap());
         let options = dir.as_ref().map_or_else(Options::in_memory, |dir| Options::at(dir.path()));
         let store = try_open(small(options)).unwrap();
-        let machine = Arc::new(Mutex::new(store.machine(7, Kv::default()).unwrap()));
-        let log = SuiteLog(store.log(7), machine.clone());
-        Ok(((store, dir), log, SuiteMachine(machine)))
+        let log = SuiteLog(store.log(7), store.machine(7, Kv::default()).unwrap());
+        let machine = store.machine(8, Kv::default()).unwrap();
+        Ok(((store, dir), log, machine))
     }
 }
 
