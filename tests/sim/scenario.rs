@@ -1,6 +1,6 @@
 //! Tests that play a fixed scenario on a bootstrapped cluster, with a few seeds each.
 
-use std::{fmt::Display, time::Duration};
+use std::{collections::BTreeSet, fmt::Display, time::Duration};
 
 use quoring::cluster::consensus::log_compaction::LogLimits;
 use quoring_api::ids::GroupId;
@@ -46,11 +46,23 @@ fn play_seeds(
 ) {
     for seed in seeds {
         let mut world = World::new(seed, spec.clone()).unwrap();
-        let bootstrapped = world.until("the cluster is founded", BOOTSTRAP_MS, |_| Ok(()), World::is_healthy);
+        let bootstrapped = world.until("the cluster is founded", BOOTSTRAP_MS, |_| Ok(()), is_founded);
         if let Err(failure) = bootstrapped.and_then(|()| scenario(&mut world, seed)) {
             panic!("{test}, SIM_SEED={seed}: {failure}\nthe last events:\n{}", world.events());
         }
     }
+}
+
+/// Shards of one replica all begin on the first worker that joins. The cluster is healthy for a moment before
+/// they spread, and a scenario that began then would run while its shards move.
+fn is_founded(world: &World) -> Result<(), String> {
+    world.is_healthy()?;
+    let shards = world.map().ok_or("no node has a map")?.shards;
+    let used: BTreeSet<_> = shards.values().flat_map(|shard| &shard.replicas).collect();
+    if world.spec.replication == 1 && used.len() < world.spec.workers.min(shards.len()) {
+        return Err(format!("the shards lie only on {used:?}"));
+    }
+    Ok(())
 }
 
 /// A cluster of one coordinator and one shard.
