@@ -21,7 +21,7 @@ use super::{
     leases::{self, Subject},
     meta::{Index, Meta},
     ranges::intents::{self, RangeIntent},
-    view::{Fatal, View},
+    view::{Fatal, View, try_scan},
 };
 use crate::ring::partitioner::AnyPartitioner;
 
@@ -192,23 +192,17 @@ impl<V: View + ?Sized> Reader<'_, V> {
         let (from, to) = keys::row(table, position, row);
         let mut columns = Vec::new();
         let (mut size_bytes, mut cells) = (0, 0);
-        let mut outcome = Ok(());
-        self.view.scan(&from, &to, &mut |key, bytes| {
+        try_scan(self.view, (&from, &to), false, |key, bytes| {
             cells += 1;
-            match self.live_column(key, bytes, true) {
-                Ok(Some(column)) => {
-                    size_bytes += bytes.len() + column.0.len();
-                    columns.push(column);
-                }
-                Ok(None) => {}
-                Err(fatal) => outcome = Err(fatal),
+            if let Some(column) = self.live_column(key, bytes, true)? {
+                size_bytes += bytes.len() + column.0.len();
+                columns.push(column);
             }
-            if outcome.is_err() || size_bytes > MAX_READ_BYTES || cells > MAX_READ_CELLS {
-                return ControlFlow::Break(());
+            if size_bytes > MAX_READ_BYTES || cells > MAX_READ_CELLS {
+                return Ok(ControlFlow::Break(()));
             }
-            ControlFlow::Continue(())
+            Ok(ControlFlow::Continue(()))
         })?;
-        outcome?;
         if size_bytes > MAX_READ_BYTES || cells > MAX_READ_CELLS {
             Ok(QueryResult::TooLarge)
         } else if columns.is_empty() {

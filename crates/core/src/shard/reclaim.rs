@@ -29,7 +29,7 @@ use super::{
     keys,
     meta::Meta,
     ranges::intents,
-    view::{Fatal, State, View},
+    view::{Fatal, State, View, try_scan},
 };
 
 /// The most expired cells that a command removes, in addition to one for each of its operations. A shard thus
@@ -228,53 +228,44 @@ fn walk(
     let mut first = key_range.start.max(cursor.1);
     while bucket < end {
         let from = keys::expiries_from(bucket, std::mem::replace(&mut first, key_range.start));
-        let mut outcome = Ok(());
         let mut next = None;
-        view.scan(&from, &to, &mut |entry, value| {
+        try_scan(view, (&from, &to), false, |entry, value| {
             // Another shard's marks must not matter, so the entry has to be this shard's.
             let is_own = || keys::read_expiry_bucket(entry).is_ok_and(|(_, at)| key_range.contains(at));
             if is_for_watchers && meta.is_announced(value) && is_own() {
-                return ControlFlow::Continue(());
+                return Ok(ControlFlow::Continue(()));
             }
-            let mut visit = || -> Result<ControlFlow<()>, Fatal> {
-                let place @ (bucket, position) = keys::read_expiry_bucket(entry)?;
-                if !key_range.contains(position) {
-                    // The first bucket that may have this shard's next entry.
-                    next = Some(if position < key_range.start { bucket } else { bucket + 1 });
-                    return Ok(ControlFlow::Break(()));
-                }
-                let (expires_at, cell) = keys::read_expiry(entry)?;
-                let mut is_locked = false;
-                if meta.has_locks() {
-                    let name = keys::read_cell(&cell)?;
-                    let locked_at =
-                        intents::frozen_at(view, meta, &ranges, &name.table, position, &name.row)?;
-                    is_locked = locked_at.is_some_and(|at| at < expires_at);
-                }
-                due.is_blocked = is_locked && !meta.revised.is_on;
-                // The next walk begins with all entries of a position, so this one must get past its first.
-                let is_tired = last.replace(place) != Some(place) && unwatched >= MAX_UNWATCHED_CELLS;
-                if due.is_blocked || due.entries.len() >= most || is_tired {
-                    (due.reached, due.reached_at) = place;
-                    return Ok(ControlFlow::Break(()));
-                }
-                if is_locked {
-                    due.has_passed_locks = true;
-                } else if let Purpose::Announce(is_watched) = &mut purpose
-                    && !is_watched(&cell)?
-                {
-                    unwatched += 1;
-                } else {
-                    due.entries.push((entry.to_vec(), cell));
-                }
-                Ok(ControlFlow::Continue(()))
-            };
-            visit().unwrap_or_else(|fatal| {
-                outcome = Err(fatal);
-                ControlFlow::Break(())
-            })
+            let place @ (bucket, position) = keys::read_expiry_bucket(entry)?;
+            if !key_range.contains(position) {
+                // The first bucket that may have this shard's next entry.
+                next = Some(if position < key_range.start { bucket } else { bucket + 1 });
+                return Ok(ControlFlow::Break(()));
+            }
+            let (expires_at, cell) = keys::read_expiry(entry)?;
+            let mut is_locked = false;
+            if meta.has_locks() {
+                let name = keys::read_cell(&cell)?;
+                let locked_at = intents::frozen_at(view, meta, &ranges, &name.table, position, &name.row)?;
+                is_locked = locked_at.is_some_and(|at| at < expires_at);
+            }
+            due.is_blocked = is_locked && !meta.revised.is_on;
+            // The next walk begins with all entries of a position, so this one must get past its first.
+            let is_tired = last.replace(place) != Some(place) && unwatched >= MAX_UNWATCHED_CELLS;
+            if due.is_blocked || due.entries.len() >= most || is_tired {
+                (due.reached, due.reached_at) = place;
+                return Ok(ControlFlow::Break(()));
+            }
+            if is_locked {
+                due.has_passed_locks = true;
+            } else if let Purpose::Announce(is_watched) = &mut purpose
+                && !is_watched(&cell)?
+            {
+                unwatched += 1;
+            } else {
+                due.entries.push((entry.to_vec(), cell));
+            }
+            Ok(ControlFlow::Continue(()))
         })?;
-        outcome?;
         match next {
             Some(next) => bucket = next,
             None => break,

@@ -14,7 +14,7 @@ use quoring_api::{
 use super::{
     keys,
     query::Reader,
-    view::{Fatal, View},
+    view::{Fatal, View, try_scan},
 };
 use crate::ring::partitioner::AnyPartitioner;
 
@@ -33,15 +33,7 @@ impl<V: View + ?Sized> Reader<'_, V> {
         };
         let mut page = Page::new(scan);
         loop {
-            let mut outcome = Ok(());
-            self.view.scan(&from, &to, &mut |key, bytes| {
-                let flow = self.scan_cell(&mut page, key, bytes);
-                flow.unwrap_or_else(|fatal| {
-                    outcome = Err(fatal);
-                    ControlFlow::Break(())
-                })
-            })?;
-            outcome?;
+            try_scan(self.view, (&from, &to), false, |key, bytes| self.scan_cell(&mut page, key, bytes))?;
             match page.seek.take() {
                 Some(next) => from = next,
                 None => return Ok(page.into_result()),
@@ -105,31 +97,23 @@ impl<V: View + ?Sized> Reader<'_, V> {
         let mut columns: Vec<(String, Cell)> = Vec::new();
         let (mut page_bytes, mut cells, mut is_whole) = (0, 0, true);
         let mut last = String::new();
-        let mut outcome = Ok(());
-        self.view.scan(&from, &to, &mut |key, bytes| {
-            let mut visit = || -> Result<ControlFlow<()>, Fatal> {
-                let name = keys::read_cell(key)?.column;
-                let is_full = columns.len() as u64 >= u64::from(*limit) || cells >= SCAN_MAX_CELLS;
-                let found = if is_full { None } else { self.live_column(key, bytes, *values)? };
-                let size_bytes = found.as_ref().map_or(0, |(name, cell)| name.len() + cell.bytes.len());
-                let fits = columns.is_empty() || page_bytes + size_bytes <= *max_bytes as usize;
-                if is_full || !fits {
-                    is_whole = false;
-                    return Ok(ControlFlow::Break(()));
-                }
-                cells += 1;
-                page_bytes += size_bytes;
-                columns.extend(found);
-                last.clear();
-                last.push_str(name);
-                Ok(ControlFlow::Continue(()))
-            };
-            visit().unwrap_or_else(|fatal| {
-                outcome = Err(fatal);
-                ControlFlow::Break(())
-            })
+        try_scan(self.view, (&from, &to), false, |key, bytes| {
+            let name = keys::read_cell(key)?.column;
+            let is_full = columns.len() as u64 >= u64::from(*limit) || cells >= SCAN_MAX_CELLS;
+            let found = if is_full { None } else { self.live_column(key, bytes, *values)? };
+            let size_bytes = found.as_ref().map_or(0, |(name, cell)| name.len() + cell.bytes.len());
+            let fits = columns.is_empty() || page_bytes + size_bytes <= *max_bytes as usize;
+            if is_full || !fits {
+                is_whole = false;
+                return Ok(ControlFlow::Break(()));
+            }
+            cells += 1;
+            page_bytes += size_bytes;
+            columns.extend(found);
+            last.clear();
+            last.push_str(name);
+            Ok(ControlFlow::Continue(()))
         })?;
-        outcome?;
         if columns.is_empty() && is_whole && after.is_none() {
             return self.missing_row(table);
         }
