@@ -43,7 +43,7 @@ mod threads;
 mod verify;
 mod watch;
 
-use std::{env, ffi::OsString, path::Path, process::ExitCode, sync::LazyLock};
+use std::{env, ffi::OsString, process::ExitCode, sync::LazyLock};
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, error::ErrorKind};
 
@@ -137,31 +137,17 @@ impl Command {
         match self {
             // openraft warns of every failed append of every shard; the node itself reports an unreachable
             // peer once. Errors that openraft returns are reported by the caller.
-            _ if self.is_node() => "info,openraft=error,openraft::raft::raft_inner=off",
+            _ if self.node().is_some() => "info,openraft=error,openraft::raft::raft_inner=off",
             _ => "warn",
         }
     }
 
-    /// Returns whether this process becomes a node.
-    fn is_node(&self) -> bool {
-        matches!(self, Command::Serve(_) | Command::Coordinator(_) | Command::Worker(_))
-    }
-
-    /// Returns a node's `--memory`.
-    fn memory_bytes(&self) -> Option<u64> {
+    /// Returns the arguments that all nodes have, if this process becomes a node.
+    fn node(&self) -> Option<&nodes::Common> {
         match self {
-            Command::Serve(serve) => serve.memory_bytes(),
-            Command::Coordinator(coordinator) => coordinator.memory_bytes(),
-            Command::Worker(worker) => worker.memory_bytes(),
-            _ => None,
-        }
-    }
-
-    fn log_file(&self) -> Option<&Path> {
-        match self {
-            Command::Serve(serve) => serve.log_file(),
-            Command::Coordinator(coordinator) => coordinator.log_file(),
-            Command::Worker(worker) => worker.log_file(),
+            Command::Serve(serve) => Some(&serve.common),
+            Command::Coordinator(coordinator) => Some(&coordinator.common),
+            Command::Worker(worker) => Some(&worker.common),
             _ => None,
         }
     }
@@ -174,11 +160,12 @@ pub fn main() -> ExitCode {
         Ok(None) => return ExitCode::SUCCESS,
         Err(why) => return log::report_failure(&Failure::Usage(why)),
     };
-    if cli.command.is_node() {
-        allocator::configure(crate::runtime::memory::budgets::init(cli.command.memory_bytes()));
+    if let Some(node) = cli.command.node() {
+        allocator::configure(crate::runtime::memory::budgets::init(node.memory));
     }
     let filter = cli.log.as_deref().unwrap_or(cli.command.default_log());
-    let done = log::start(filter, cli.command.log_file()).and_then(|()| match cli.command {
+    let log_file = cli.command.node().and_then(|node| node.log_file.as_deref());
+    let done = log::start(filter, log_file).and_then(|()| match cli.command {
         Command::Up(up) => up.run(),
         Command::Down(down) => down.run(),
         Command::Status(status) => status.run(),

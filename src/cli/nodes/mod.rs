@@ -45,7 +45,7 @@ const THREADS_END_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Arguments of all nodes.
 #[derive(Debug, Clone, Args)]
-struct Common {
+pub(super) struct Common {
     /// The IP address to listen on. Requests need no token until you run quoring auth enable, so limit who
     /// can reach this address
     #[arg(long, value_name = "IP", default_value_t = NodeArgs::DEFAULT_LISTEN)]
@@ -66,7 +66,7 @@ struct Common {
     /// The memory that this node sizes its caches and buffers for [default: the limit of its container, or
     /// the memory of the machine]
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| size(text, budgets::NODE_MEMORY_BYTES))]
-    memory: Option<u64>,
+    pub(super) memory: Option<u64>,
     /// Memory for blocks read from this node's files [default: what cluster.toml says, or an eighth of the
     /// memory]
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| size(text, Memory::CACHE_BYTES))]
@@ -98,7 +98,7 @@ struct Common {
     secret: SecretFile,
     /// Write the log to this file instead of stderr; at 16 MiB it is renamed to FILE.1
     #[arg(long, value_name = "FILE")]
-    log_file: Option<PathBuf>,
+    pub(super) log_file: Option<PathBuf>,
     /// Write an audit log of refused requests and changes to this file, as JSON lines. SIGHUP reopens the
     /// file. Changes are refused while it cannot be written [default: what cluster.toml says, except for
     /// workers]
@@ -189,18 +189,10 @@ pub(super) struct Coordinator {
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
-    common: Common,
+    pub(super) common: Common,
 }
 
 impl Coordinator {
-    pub(super) fn memory_bytes(&self) -> Option<u64> {
-        self.common.memory
-    }
-
-    pub(super) fn log_file(&self) -> Option<&Path> {
-        self.common.log_file.as_deref()
-    }
-
     pub(super) fn run(self) -> Result<(), Failure> {
         let (common, path) = (self.common.clone(), self.config.clone());
         run_with_file(path, &common, move |config| self.clone().resolve(config))
@@ -258,7 +250,7 @@ pub(super) struct Worker {
     #[command(flatten)]
     storage: Storage,
     #[command(flatten)]
-    common: Common,
+    pub(super) common: Common,
 }
 
 /// Arguments of all nodes that store data.
@@ -275,14 +267,6 @@ struct Storage {
 }
 
 impl Worker {
-    pub(super) fn memory_bytes(&self) -> Option<u64> {
-        self.common.memory
-    }
-
-    pub(super) fn log_file(&self) -> Option<&Path> {
-        self.common.log_file.as_deref()
-    }
-
     pub(super) fn run(self) -> Result<(), Failure> {
         let common = self.common.clone();
         run(self.resolve().map_err(Failure::Usage)?, None, None, &common)
@@ -344,18 +328,10 @@ pub(super) struct Serve {
     #[command(flatten)]
     storage: Storage,
     #[command(flatten)]
-    common: Common,
+    pub(super) common: Common,
 }
 
 impl Serve {
-    pub(super) fn memory_bytes(&self) -> Option<u64> {
-        self.common.memory
-    }
-
-    pub(super) fn log_file(&self) -> Option<&Path> {
-        self.common.log_file.as_deref()
-    }
-
     pub(super) fn run(self) -> Result<(), Failure> {
         let (common, path) = (self.common.clone(), self.config.clone());
         run_with_file(path, &common, move |config| self.clone().resolve(config))
