@@ -12,7 +12,8 @@ use quoring_api::{
 use super::{
     arc_walk::walk,
     keys,
-    view::{Fatal, View, try_scan},
+    query::first_table,
+    view::{Fatal, View},
 };
 use crate::coordinator::scaling::{MIN_CUT_FOLDER_ROWS, Span};
 
@@ -182,16 +183,11 @@ pub type RawKeyRange = (Vec<u8>, Vec<u8>);
 /// Returns a function that maps an arc to the ranges of keys with its cells, one range for each table of the
 /// space. The tables are looked up only once, because that reads a value of each.
 pub fn cell_ranges_of(view: &(impl View + ?Sized)) -> Result<impl Fn(KeyRange) -> Vec<RawKeyRange>, Fatal> {
-    let cells = keys::cells();
-    let mut next = Some(cells.0);
+    let (mut from, to) = keys::cells();
     let mut tables = Vec::new();
-    while let Some(from) = next.take() {
-        try_scan(view, (&from, &cells.1), false, |key, _| {
-            let table = keys::read_cell(key)?.table.into_owned();
-            next = Some(keys::after_table(&table));
-            tables.push(table);
-            Ok(ControlFlow::Break(()))
-        })?;
+    while let Some(table) = first_table(view, &from, &to)? {
+        from = keys::after_table(&table);
+        tables.push(table);
     }
     Ok(move |key_range| tables.iter().map(|table| keys::table_in(table, key_range)).collect())
 }

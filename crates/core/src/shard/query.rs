@@ -29,6 +29,20 @@ use crate::ring::partitioner::AnyPartitioner;
 /// must not wait for a walk over everything that once existed.
 pub(super) const PROBE_CELLS: usize = 1_000;
 
+/// Returns the table of the first cell in `[from, to)`, whichever shard that cell belongs to.
+pub(super) fn first_table(
+    view: &(impl View + ?Sized),
+    from: &[u8],
+    to: &[u8],
+) -> Result<Option<String>, Fatal> {
+    let mut table = None;
+    try_scan(view, (from, to), false, |key, _| {
+        table = Some(keys::read_cell(key)?.table.into_owned());
+        Ok(ControlFlow::Break(()))
+    })?;
+    Ok(table)
+}
+
 /// The result of a query, and whether its time must be committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Evaluation {
@@ -231,12 +245,7 @@ impl<V: View + ?Sized> Reader<'_, V> {
         let (mut from, to) = (keys::after_table(after.unwrap_or(LEASE_TABLE)), keys::cells().1);
         let mut tables = Vec::new();
         while (tables.len() as u64) < u64::from(limit) {
-            let mut found = Ok(None);
-            self.view.scan(&from, &to, &mut |key, _| {
-                found = keys::read_cell(key).map(|name| Some(name.table.into_owned()));
-                ControlFlow::Break(())
-            })?;
-            let Some(table) = found? else { break };
+            let Some(table) = first_table(self.view, &from, &to)? else { break };
             from = keys::after_table(&table);
             let (first, end) = keys::table_in(&table, self.key_range);
             let mut found = Ok(false);

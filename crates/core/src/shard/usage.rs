@@ -16,6 +16,7 @@ use quoring_api::{
 use super::{
     cell::{self, Header},
     keys,
+    query::first_table,
     view::{Fatal, View},
 };
 
@@ -135,13 +136,9 @@ fn next_table(view: &(impl View + ?Sized), rows: &[RowSet], from: &[u8]) -> Resu
         match &set.tables {
             Names::One(table) => tables.extend((from < &keys::after_table(table)[..]).then(|| table.clone())),
             Names::Prefix(prefix) => {
-                let mut found = Ok(None);
                 let first = keys::table(prefix).0.max(keys::after_table(LEASE_TABLE));
-                view.scan(from.max(&first[..]), &keys::cells().1, &mut |key, _| {
-                    found = keys::read_cell(key).map(|name| Some(name.table.into_owned()));
-                    ControlFlow::Break(())
-                })?;
-                tables.extend(found?.filter(|table| table.starts_with(prefix)));
+                let found = first_table(view, from.max(&first[..]), &keys::cells().1)?;
+                tables.extend(found.filter(|table| table.starts_with(prefix)));
             }
         }
     }

@@ -3,8 +3,6 @@
 //! Each step is an entry of the log, and must do the same at every replica. The cells of sibling shards in
 //! the same space differ between replicas, so they neither count for a step's budget nor become its cursor.
 
-use std::ops::ControlFlow;
-
 use quoring_api::{bodies::status::IndexState, command::EntryTime, ids::KeyRange};
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +11,8 @@ use crate::shard::{
     AnyShard, cell,
     keys::{self, NameIndex},
     meta::{Index, Meta},
-    view::{Fatal, State, View, try_scan},
+    query::first_table,
+    view::{Fatal, State, View},
 };
 
 /// How far a shard's name index is.
@@ -87,12 +86,7 @@ fn index_cells(
     let (first, end) = keys::cells();
     let mut from = step.cursor.from.clone().max(first);
     while step.next.is_none() {
-        let mut table = None;
-        try_scan(view, (&from, &end), false, |key, _| {
-            table = Some(keys::read_cell(key)?.table.into_owned());
-            Ok(ControlFlow::Break(()))
-        })?;
-        let Some(table) = table else { break };
+        let Some(table) = first_table(view, &from, &end)? else { break };
         step.walk(view, keys::table_in(&table, key_range), |key, bytes| {
             let entry = || Ok((index.entry_of_cell(key)?, Some(cell::encode(&cell::read(bytes)?.0, &[]))));
             keys::is_indexed(key).then(entry).transpose()

@@ -10,6 +10,7 @@ use quoring_api::ids::Position;
 use super::{Part, Profile, Share, SizeOf};
 use crate::shard::{
     keys,
+    query::first_table,
     view::{Fatal, View, try_scan},
 };
 
@@ -127,12 +128,8 @@ impl<V: View> Drawing<'_, V> {
 
     /// Returns the branch of the first table with this prefix, if that table has the prefix's bytes.
     fn only_table(&self, prefix: &[u8], bytes: u64) -> Result<Option<Branch>, Fatal> {
-        let mut first = None;
-        try_scan(self.view, (prefix, &after(prefix)), false, |key, _| {
-            first = Some(keys::table(&keys::read_cell(key)?.table));
-            Ok(ControlFlow::Break(()))
-        })?;
-        let Some(mut range) = first else { return Ok(None) };
+        let Some(table) = first_table(self.view, prefix, &after(prefix))? else { return Ok(None) };
+        let mut range = keys::table(&table);
         let own = (self.size)(&range.0, &range.1)?;
         let last = range.0.pop().filter(|_| is_nearly_all(own, bytes)).map(u16::from);
         Ok(last.map(|last| Branch { prefix: range.0, next: last..last + 1, bytes: own, undivided: 0 }))
