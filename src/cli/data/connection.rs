@@ -8,7 +8,7 @@ use std::{
 
 use clap::Args;
 use quoring_api::{text, units};
-use quoring_client::{self as client, Client, Server};
+use quoring_client::{self as client, Client, Server, Target};
 use quoring_core::{auth::Secret, config::Config};
 use zeroize::Zeroizing;
 
@@ -128,6 +128,10 @@ impl Connection {
 
     pub(in crate::cli) fn client(&self) -> Result<Client, Failure> {
         Ok(self.client_and_credentials()?.0)
+    }
+
+    pub(in crate::cli) async fn target(&self) -> Result<Target, Failure> {
+        Target::of(self.client()?).await.map_err(|error| Failure::Failed(error.to_string()))
     }
 
     /// Returns a client, and what it proves itself with. A file may be a pipe, so only a regular file with a

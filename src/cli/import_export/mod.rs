@@ -14,7 +14,6 @@ use quoring_api::{
     text::{printable, typos},
     units,
 };
-use quoring_client::Target;
 
 use self::progress::{Progress, cells, note};
 use super::{
@@ -119,7 +118,7 @@ impl Import {
             return print_line(&format!("dry run: the input has {}; nothing was imported", cells(count)));
         }
         let runtime = runtime()?;
-        let target = runtime.block_on(reach(&self.connection))?;
+        let target = runtime.block_on(self.connection.target())?;
         let mut total = None;
         if !is_stdin
             && path.is_file()
@@ -209,7 +208,7 @@ impl Export {
         }
         let failed = |error| failure(name, error, "");
         let (count, leased) = block_on(async {
-            let target = reach(&self.connection).await?;
+            let target = self.connection.target().await?;
             let is_shown = is_stdout && io::stdout().is_terminal();
             let export = match is_stdout {
                 true if is_shown => import_export::Export::to_stream(target, selection, Escaped).await,
@@ -244,10 +243,6 @@ impl io::Write for Escaped {
     fn flush(&mut self) -> io::Result<()> {
         io::stdout().flush()
     }
-}
-
-async fn reach(connection: &Connection) -> Result<Target, Failure> {
-    Target::of(connection.client()?).await.map_err(|error| Failure::Failed(error.to_string()))
 }
 
 /// Returns the failure of a job with this input or output.

@@ -78,7 +78,7 @@ enum Step {
 impl Replace {
     pub(super) fn run(self) -> Result<(), Failure> {
         let (server, prepared) = block_on(async {
-            let target = reach(&self.connection).await?;
+            let target = self.connection.target().await?;
             let prepared = self.prepare(&target.client()).await?;
             Ok((target.client().server().clone(), prepared))
         })?;
@@ -99,7 +99,7 @@ impl Replace {
         if !review.run(&connection, &steps[0].operation())? {
             return Ok(());
         }
-        block_on(async { replacement.finish(&reach(&connection).await?).await })?;
+        block_on(async { replacement.finish(&connection.target().await?).await })?;
         print_line(&format!("the new node at {new} has replaced {old}"))
     }
 
@@ -313,10 +313,6 @@ fn has_room(cluster: &Cluster, old: NodeId, live: &[NodeId]) -> bool {
         cluster.workers.iter().filter(|it| !it.draining && it.node.is_some_and(|it| live.contains(&it)));
     let mut shards = cluster.shards.iter().filter(|shard| shard.replicas.contains(&old.id));
     shards.all(|shard| takers.clone().any(|worker| !shard.replicas.contains(&worker.id)))
-}
-
-async fn reach(connection: &Connection) -> Result<Target, Failure> {
-    Target::of(connection.client()?).await.map_err(|error| Failure::Failed(error.to_string()))
 }
 
 fn unfinished(why: impl fmt::Display) -> Failure {
