@@ -27,6 +27,9 @@ pub(super) const BULK_FROM_BYTES: usize = 64 << 10;
 /// An operation takes about as much CPU time as this many bytes of a value.
 const OPERATION_WEIGHT_BYTES: usize = 1 << 10;
 
+/// A shorter request has too few operations to matter, and must not wait among large writes.
+const WEIGHED_FROM_BYTES: usize = 1 << 10;
+
 /// The range of a window, and its first size. A larger write enters alone.
 const BULK_WINDOW_BYTES: RangeInclusive<usize> = 1 << 20..=32 << 20;
 const FIRST_BULK_WINDOW_BYTES: usize = 4 << 20;
@@ -39,7 +42,8 @@ const INDEBTED_RATES: [f64; 2] = [128e6, 1e6];
 
 /// Returns the bytes of a request, and more for each operation after the first.
 pub(super) fn weight(bytes: usize, operations: usize) -> usize {
-    bytes + operations.saturating_sub(1) * OPERATION_WEIGHT_BYTES
+    let further = if bytes < WEIGHED_FROM_BYTES { 0 } else { operations.saturating_sub(1) };
+    bytes + further * OPERATION_WEIGHT_BYTES
 }
 
 /// When a node in debt admits its next large write.
@@ -142,6 +146,11 @@ mod tests {
             idempotency_key: None,
         });
         weight(bytes.len(), gate::decode(&bytes).unwrap().facts(Default::default()).operations)
+    }
+
+    #[test]
+    fn a_short_write_is_small_however_many_columns_it_has() {
+        assert!(puts(1, 70, 0) < WEIGHED_FROM_BYTES);
     }
 
     #[test]
