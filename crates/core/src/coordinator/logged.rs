@@ -1,5 +1,5 @@
 //! The commands of the coordinators' log. A program may match on [`Command`] without a wildcard, so each new
-//! command is appended to [`AddedCommand`].
+//! command is appended to [`AddedCommand`]. This module is not for programs, which find it in `additions`.
 
 use quoring_api::{command::Timestamp, format::ClusterVersion};
 use serde::{Deserialize, Serialize};

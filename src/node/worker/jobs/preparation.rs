@@ -112,7 +112,8 @@ fn leader_term(group: &ShardReplica) -> Result<u64, Error> {
     group.leader_term().ok_or_else(|| Error::NotLeader { leader: group.leader() })
 }
 
-/// Answers [`rpc::names::PrepareIndex`]. A shard that cannot prepare, as on a full disk, splits without.
+/// Answers [`crate::cluster::rpc::names::PrepareIndex`]. A shard that cannot prepare, as on a full disk,
+/// splits without.
 pub(in crate::node) async fn ask(node: &Node, group: GroupId, at: Position) -> Result<Option<u64>, Error> {
     let group = replica(node, group)?;
     let look = move || {
