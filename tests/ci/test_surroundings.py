@@ -227,9 +227,8 @@ class Tiers(Clone):
         self.assertRegex(cluster, r"^: .* --profile test --test it --$")
         self.assertRegex(simulation, r"--profile test --test sim --$")
 
-    def test_the_clients_play_beside_the_cluster_tests_and_their_failure_counts(self) -> None:
-        self.mock("tests", f'{AWAIT_BOTH}\n{MOCKS["tests"]}')
-        (self.clone / ".ci/clients").write_text('#!/bin/sh\necho "played on $1"; touch "$MOCKS/both"; exit 1')
+    def test_the_clients_play_on_the_binary_of_up_and_their_failure_counts(self) -> None:
+        (self.clone / ".ci/clients").write_text('#!/bin/sh\necho "played on $1"; exit 1')
         self.ends(self.start("test rest build cluster_tests client_tests simulation"), 1)
         self.assertEqual(self.output().count(f"played on {self.clone}/target/quoring\n"), 1)
         self.assertRegex(self.output(), r"passed .* cluster tests\nFAILED .* client tests\npassed .* simulation\n")

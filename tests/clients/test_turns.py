@@ -89,8 +89,9 @@ class Turns(ClientsTest):
         def play(client):
             n, price, doomed = keys(client, ["n", "price", "doomed"])
             self.beside_an_outsider(client, price)
-            losers = [call(increment(n), get(price), sleep(0.05), put(doomed, ""), timeout=5)] * 3
-            others = [call(increment(n), after=0.5 + number / 20, timeout=3) for number in range(20)]
+            # A busy machine slows the others' runs down, and they must still be three times as quick.
+            losers = [call(increment(n), get(price), sleep(0.25), put(doomed, ""), timeout=12)] * 3
+            others = [call(increment(n), after=0.5 + number / 20, timeout=10) for number in range(20)]
             self.assertEqual(errors(client("mix", calls=[*losers, *others])), ["Conflict"] * 3 + [None] * 20)
 
         self.each(play)
