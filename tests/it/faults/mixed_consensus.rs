@@ -23,7 +23,7 @@ async fn the_last_release_and_this_binary_lead_each_other() {
 
 /// The replicas of one binary give a newcomer of the other a snapshot, make it a voter, and then elect it.
 async fn admit_and_elect(founders: &str, newcomer: &str) {
-    let settings = "ping_interval = \"500ms\"\nversion = 13";
+    let settings = "ping_interval = \"500ms\"\nversion = 13\nauto_shards = false";
     let spec = Spec { shards: 1, settings, args: &["--memtables", "12MiB"], ..Spec::three_workers() };
     let mut cluster = Cluster::unstarted("mixed-consensus", spec).await;
     cluster.nodes.iter_mut().for_each(|node| node.program = founders.into());
