@@ -54,12 +54,14 @@ fn play_seeds(
 }
 
 /// Shards of one replica all begin on the first worker that joins. The cluster is healthy for a moment before
-/// they spread, and a scenario that began then would run while its shards move.
+/// they spread, and a scenario that began then would run while its shards move. Only with automatic shards
+/// does each worker surely get one.
 fn is_founded(world: &World) -> Result<(), String> {
     world.is_healthy()?;
     let shards = world.map().ok_or("no node has a map")?.shards;
     let used: BTreeSet<_> = shards.values().flat_map(|shard| &shard.replicas).collect();
-    if world.spec.replication == 1 && used.len() < world.spec.workers.min(shards.len()) {
+    let must_spread = world.spec.replication == 1 && world.spec.auto_shards;
+    if must_spread && used.len() < world.spec.workers.min(shards.len()) {
         return Err(format!("the shards lie only on {used:?}"));
     }
     Ok(())

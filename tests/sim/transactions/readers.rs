@@ -41,9 +41,17 @@ use crate::{
 /// A coordinator, which has no data.
 const GATEWAY: usize = 0;
 
-/// Each worker has a shard to itself.
+/// Each worker has a shard to itself. With a fixed number of shards, the planner may leave one worker two.
 fn spec() -> Spec {
-    Spec { coordinators: 3, workers: 3, spares: 0, shards: 3, replication: 1, ..Spec::default() }
+    Spec {
+        coordinators: 3,
+        workers: 3,
+        spares: 0,
+        shards: 3,
+        replication: 1,
+        auto_shards: true,
+        ..Spec::default()
+    }
 }
 
 fn groups(world: &World) -> Vec<GroupId> {
