@@ -10,11 +10,34 @@ import json
 import statistics
 import subprocess
 import tempfile
+import time
+import urllib.request
 from pathlib import Path
+from typing import Any
 
-from idle import cluster, free_ports, processor_seconds
+from idle import READY_SECONDS, cluster, free_ports, processor_seconds
 
 SHARDS = 3
+ZONES = ["east", "west", "far"]
+
+
+def get(port: int, path: str) -> dict[str, Any]:
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=READY_SECONDS) as response:
+        return dict(json.load(response))
+
+
+def name_home(binary: Path, port: int) -> None:
+    """Makes the first zone the home, and waits until it leads all shards."""
+    if "home_zones" not in get(port, "/cluster/settings"):
+        print(f"{binary} does not know home_zones, so its cluster has no home")
+        return
+    command = [str(binary.resolve()), "settings", "set", f"home_zones={ZONES[0]}", f"--server=127.0.0.1:{port}"]
+    subprocess.run(command, check=True, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL)
+    deadline = time.monotonic() + READY_SECONDS
+    while not any(it["zone"] == ZONES[0] and it["leads"] == SHARDS for it in get(port, "/cluster")["workers"]):
+        if time.monotonic() > deadline:
+            raise SystemExit(f"the home does not lead all shards after {READY_SECONDS} s")
+        time.sleep(0.2)
 
 
 def load(sender: Path, ports: list[int], *words: str) -> None:
@@ -42,12 +65,16 @@ def main() -> None:
     parser.add_argument("--millis", type=int, default=1500, help="the length of a turn")
     # The gets come first: after the puts, a faster build would have more data to search.
     parser.add_argument("--loads", nargs="+", default=["get", "put"], help="such as 'txn --client=rust'")
+    parser.add_argument("--zones", action="store_true", help="give each node a zone of its own")
+    parser.add_argument("--home", action="store_true", help="likewise, and let the first zone lead all shards")
     args = parser.parse_args()
-    sender, clusters = args.binaries[0], []
+    sender, clusters, zones = args.binaries[0], [], ZONES if args.zones or args.home else None
     with contextlib.ExitStack() as stack:
         for binary in args.binaries:
             ports = free_ports()
-            clusters.append((ports, stack.enter_context(cluster(binary, SHARDS, ports))))
+            clusters.append((ports, stack.enter_context(cluster(binary, SHARDS, ports, zones))))
+            if args.home:
+                name_home(binary, ports[0])
             load(sender, ports, "--load")
         for request in args.loads:
             results: list[list[tuple[float, float]]] = [[] for _ in clusters]

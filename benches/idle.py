@@ -33,15 +33,16 @@ def wait_until_ready(port: int) -> None:
 
 
 @contextlib.contextmanager
-def cluster(binary: Path, shards: int, ports: list[int]) -> Iterator[list[int]]:
-    """Runs `serve` nodes, and yields their pids."""
+def cluster(binary: Path, shards: int, ports: list[int], zones: list[str] | None = None) -> Iterator[list[int]]:
+    """Runs `serve` nodes, and yields their pids. Each of `zones` gets one node."""
     with contextlib.ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="quoring-idle-")))
         (root / "cluster.toml").write_text(f"[cluster]\nshards = {shards}\n")
         pids = []
         peers = ",".join(f"127.0.0.1:{port}" for port in ports)
-        for port in ports:
+        for index, port in enumerate(ports):
             command = [str(binary.resolve()), "serve", str(port), str(port), "--peers", peers, "--log", "error"]
+            command += ["--zone", zones[index]] if zones else []
             node = stack.enter_context(subprocess.Popen(command, cwd=root))
             stack.callback(node.kill)
             pids.append(node.pid)
