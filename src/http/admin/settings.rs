@@ -137,12 +137,14 @@ async fn commit(
     let (settings, etag) = (next.document(), response::etag(revision + u64::from(next != *present)));
     let auth = auth.map(|change| (call.caller.credential(), change));
     let change = ChangeSettings(SettingsChange { revision, settings: next.fixed_part(), auth });
+    let options = next.options_changed_from(present);
     if call.is_dry_run {
-        // The options have passed their checks in `patched`, and they move no data.
-        let command = Command::ChangeSettings(change.0.into());
-        return plans::dry_run(call, "change the settings", command).await.map(Some);
+        // Only another home moves data, and a leader below its cluster version reads no options here.
+        let options = if options.changes_home() { options } else { Default::default() };
+        let operation = WithOptions::new(Command::ChangeSettings(change.0.into()).into(), options);
+        return plans::dry_run_with_options(call, "change the settings", operation).await.map(Some);
     }
-    let change = WithOptions::new(change, next.options_changed_from(present));
+    let change = WithOptions::new(change, options);
     let changed = call.backend().coordinate(change, call.deadline).await?.value;
     let Some(settings::SettingsChanged { pending, unreached }) = changed else { return Ok(None) };
     let warnings = secret.is_some().then(|| warnings_after_enabling(call, &unreached));

@@ -2,7 +2,7 @@
 //! anything moves, and are made from the committed map alone, so a new leader continues where the old one
 //! stopped.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream};
 use quoring_api::{
@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout};
 use super::{
     backups::Runners,
     group::{observed, propose},
-    merges,
+    home, merges,
     observations::PlanDigest,
     schedule,
     size_splits::{self, SPLIT_COOLDOWN},
@@ -84,13 +84,16 @@ pub(super) async fn run(coordinator: Arc<Coordinator>, group: CoordinatorReplica
 
 fn track_workers(coordinator: &Coordinator) {
     let (state, now) = (coordinator.shared.state(), Instant::now());
-    let mut observations = coordinator.observations.lock();
-    observations.become_leader(now);
-    observations.tick(state.map(), now);
+    coordinator.observations.lock().become_leader(now);
+    coordinator.observations.lock().tick(state.map(), now);
+    home::track_zones(coordinator, &state, now);
 }
 
-/// The inputs of the last plan, if that plan had no steps.
-type IdlePlan = Option<(Epoch, u64, PlanDigest, Instant)>;
+/// The inputs of a plan: the map's epoch, the leader's term, its observations, and the unsteady zones.
+type PlanInputs = (Epoch, u64, PlanDigest, BTreeSet<String>);
+
+/// The inputs and the time of the last plan, if that plan had no steps.
+type IdlePlan = Option<(PlanInputs, Instant)>;
 
 /// Runs one round: bootstraps the cluster if that was not done, else plans and acts. After a plan without
 /// steps, unchanged inputs would give no steps again, so such a round costs nothing per shard.
@@ -100,9 +103,8 @@ async fn round(
     idle_plan: &mut IdlePlan,
 ) -> Result<(), Error> {
     let inputs = plan_inputs(coordinator, group);
-    if let (Some((epoch, term, digest)), Some((last_epoch, last_term, last_digest, at))) =
-        (&inputs, &*idle_plan)
-        && (epoch, term, digest) == (last_epoch, last_term, last_digest)
+    if let Some((last, at)) = &*idle_plan
+        && inputs.as_ref() == Some(last)
         && at.elapsed()
             < if coordinator.heats.lock().has_warm() { LOAD_PLAN_INTERVAL } else { PLAN_RESYNC_INTERVAL }
     {
@@ -116,7 +118,7 @@ async fn round(
     let steps = next_steps(coordinator, group);
     if steps.is_empty() {
         // The inputs were read before the plan was made, so a change in between only costs another plan.
-        *idle_plan = inputs.map(|(epoch, term, digest)| (epoch, term, digest, Instant::now()));
+        *idle_plan = inputs.map(|inputs| (inputs, Instant::now()));
     }
     for step in steps {
         match step {
@@ -150,9 +152,13 @@ fn next_steps(coordinator: &Coordinator, group: &CoordinatorReplica) -> Vec<Step
             let stays_full = |node: &NodeId| coordinator.observations.lock().stays_full(map, *node);
             let mut setbacks = plan::Setbacks::default();
             setbacks.full = map.workers.keys().copied().filter(stays_full).collect();
+            setbacks.ended =
+                map.workers.keys().copied().filter(|node| coordinator.node.links.has_ended(*node)).collect();
             setbacks.failed_splits =
                 coordinator.observations.lock().failed_splits(SPLIT_COOLDOWN, Instant::now());
-            plan::next_steps(map, &plan::Policy::default(), &observed, &coordinator.heats.lock(), &setbacks)
+            setbacks.unsteady_zones = coordinator.unsteady_zones.lock().paused(Instant::now());
+            let (home, policy) = (state.home_zones(), plan::Policy::default());
+            plan::next_steps_at_home(map, &home, &policy, &observed, &coordinator.heats.lock(), &setbacks)
         }
     }
 }
@@ -172,11 +178,12 @@ fn transfer_leader(coordinator: &Coordinator, group: GroupId, to: NodeId) {
 }
 
 /// Returns the inputs that a plan depends on, or `None` while the passing of time alone may produce a step.
-fn plan_inputs(coordinator: &Coordinator, group: &CoordinatorReplica) -> Option<(Epoch, u64, PlanDigest)> {
+fn plan_inputs(coordinator: &Coordinator, group: &CoordinatorReplica) -> Option<PlanInputs> {
     let state = coordinator.shared.state();
     let map = state.map().filter(|map| !map.shards.is_empty())?;
     let term = group.leader_term()?;
-    Some((map.epoch, term, coordinator.observations.lock().plan_digest(map, Instant::now())))
+    let digest = coordinator.observations.lock().plan_digest(map, Instant::now());
+    Some((map.epoch, term, digest, coordinator.unsteady_zones.lock().paused(Instant::now())))
 }
 
 fn bootstrap_command(coordinator: &Coordinator, group: &CoordinatorReplica) -> Command {

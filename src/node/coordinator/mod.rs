@@ -6,6 +6,7 @@ mod backups;
 pub(super) mod bootstrap;
 pub(super) mod chronicle;
 pub(super) mod group;
+mod home;
 mod hot_shards;
 mod indexes;
 mod joining;
@@ -24,6 +25,7 @@ mod size_splits;
 pub(super) mod split_attempts;
 mod splits;
 pub(super) mod state;
+mod unsteady_zones;
 pub(super) mod verifier;
 
 use std::{future::pending, sync::Arc};
@@ -47,6 +49,7 @@ pub(super) async fn run(coordinator: Arc<Coordinator>) -> anyhow::Result<()> {
         node.add_members(&group);
         tasks.spawn("compare replicas", verifier::run(coordinator.clone(), group.clone()));
         tasks.spawn("restore lost splits", splits::restore_lost(coordinator.clone(), group.clone()));
+        tasks.spawn("lead from home", home::run(coordinator.clone(), group.clone()));
         tasks.spawn("scale shards", scaling::run(coordinator.clone(), group.clone()));
         tasks.spawn("schedule backups", schedule::run(coordinator.clone(), group.clone()));
         tasks.spawn("scrub backups", schedule::scrub(coordinator.clone(), group.clone()));

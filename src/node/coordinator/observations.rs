@@ -6,7 +6,7 @@
 //! with it. The timeout does not advance while this process does not run, nor while this leader hears less
 //! than half of the workers that hold data, because then the leader itself is cut off. When it hears them
 //! again, every worker's timeout restarts. Only a worker's own heartbeats count, as any client may ping for
-//! it.
+//! it. The timeouts of a silent zone restart with its first heartbeat, as its workers return one by one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,6 +22,7 @@ use quoring_core::{
     coordinator::{
         clock_skew,
         observed::{Observed, ObservedPinger, ObservedShard, ObservedWorker},
+        silent_zones,
         state::State,
     },
     ring::map::{ClusterMap, Shard},
@@ -57,6 +58,13 @@ pub(super) struct Observations {
     lost_quorum: bool,
     /// The running time when all timeouts last restarted.
     timeouts_restarted: Duration,
+    /// The zones none of whose workers is heard, with these workers.
+    silent_zones: BTreeMap<String, Vec<NodeId>>,
+    /// The running time when the zone of a worker last ended such a silence.
+    zone_returned: BTreeMap<NodeId, Duration>,
+    /// The shards that have another leader since the last round, though the old one had not declined to lead.
+    /// Each has its old and its new leader.
+    deposed: Vec<(GroupId, NodeId, NodeId)>,
     /// The workers that hold data, or are to hold it, with the map's epoch and the value of `changes` that
     /// they were computed for.
     replica_holders: (Epoch, u64, BTreeSet<NodeId>),
@@ -69,10 +77,10 @@ pub(super) struct PlanDigest {
     since: Option<Instant>,
     /// The value of `changes`.
     changes: u64,
-    /// For every worker: whether its process is heard, whether its replicas are to be replaced, and whether
-    /// it is unfit to lead (wrong clock, slow disk, corrupt state, stopping); and the free space on its disk,
-    /// in steps of [`ROOM_STEP_BYTES`].
-    workers: Vec<(NodeId, [bool; 3], Option<u64>)>,
+    /// For every worker: whether its process is heard, whether its replicas are to be replaced, whether they
+    /// are even if its zone is silent, and whether it is unfit to lead (wrong clock, slow disk, corrupt
+    /// state, stopping); and the free space on its disk, in steps of [`ROOM_STEP_BYTES`].
+    workers: Vec<(NodeId, [bool; 4], Option<u64>)>,
 }
 
 /// A change of a disk's free space by this much leads to a new plan, bytes.
@@ -162,6 +170,34 @@ impl Observations {
             self.restart_timeouts();
         }
         self.lost_quorum = lost_quorum;
+        self.silent_zones = map.map(|map| self.find_silent_zones(map, now)).unwrap_or_default();
+    }
+
+    fn find_silent_zones(&self, map: &ClusterMap, now: Instant) -> BTreeMap<String, Vec<NodeId>> {
+        let inactive_after = Duration::from_millis(map.settings.inactive_after_ms);
+        let mut zones: BTreeMap<&String, Vec<NodeId>> = BTreeMap::new();
+        for (node, worker) in map.workers.iter().filter(|(_, worker)| !worker.draining) {
+            worker.zone.iter().for_each(|zone| zones.entry(zone).or_default().push(*node));
+        }
+        zones.retain(|_, nodes| nodes.iter().all(|node| self.heartbeat_age(*node, now) >= inactive_after));
+        zones.into_iter().map(|(zone, nodes)| (zone.clone(), nodes)).collect()
+    }
+
+    /// Returns the zones none of whose workers is heard.
+    pub(super) fn wholly_silent_zones(&self) -> Vec<String> {
+        self.silent_zones.keys().cloned().collect()
+    }
+
+    /// Returns the shards whose leaders were deposed since the last call, each with its old and its new
+    /// leader.
+    pub(super) fn take_deposed(&mut self) -> Vec<(GroupId, NodeId, NodeId)> {
+        std::mem::take(&mut self.deposed)
+    }
+
+    /// Returns whether a worker gives up its leaderships by itself, as it does before a planned stop.
+    pub(super) fn has_declined(&self, node: NodeId) -> bool {
+        let report = self.workers.get(&node).and_then(LastSeen::report);
+        report.is_some_and(|report| report.unfit_to_lead) || self.worker_clock_skew(node).is_some()
     }
 
     /// Gives every worker the whole of `replace_after` again.
@@ -211,6 +247,13 @@ impl Observations {
         let last = last.as_ref().and_then(LastSeen::report);
         self.changes += u64::from(last.is_none_or(|last| last.replicas != replicas));
         self.first_worker.get_or_insert(now);
+        self.silent_zones.retain(|_, nodes| {
+            let has_returned = nodes.contains(&node);
+            if has_returned {
+                self.zone_returned.extend(nodes.iter().map(|node| (*node, received_running)));
+            }
+            !has_returned
+        });
         for held in held.iter().filter(|held| held.group != GroupId::COORDINATOR) {
             let shard = self.shards.entry(held.group).or_default();
             // If two nodes believe that they lead, the one with the higher vote does.
@@ -234,7 +277,10 @@ impl Observations {
                 && (&news.voters, news.changing) == (&shard.voters, shard.changing)
                 && news.learners == shard.learners;
             self.changes += u64::from(!same);
-            *shard = news;
+            let predecessor = std::mem::replace(shard, news).reporter;
+            if let Some(old) = predecessor.filter(|old| *old != node && !self.has_declined(*old)) {
+                self.deposed.push((held.group, old, node));
+            }
         }
         let leads = held.iter().filter(|held| held.leader.is_some()).map(|held| held.group).collect();
         let led_before = self.led_shards.insert(node, leads).unwrap_or_default();
@@ -290,6 +336,7 @@ impl Observations {
     pub(super) fn retain(&mut self, map: &ClusterMap, pinged: impl Fn(&WorkerId) -> bool) {
         self.workers.retain(|node, _| map.workers.contains_key(node));
         self.led_shards.retain(|node, _| map.workers.contains_key(node));
+        self.zone_returned.retain(|node, _| map.workers.contains_key(node));
         // After a recovery a shard may go on in a lower term than its lost leader had.
         let is_gone = |node| match map.workers.get(&node) {
             Some(worker) => map.given_up.contains(&worker.store),
@@ -320,10 +367,11 @@ impl Observations {
                 offset.is_some_and(|offset| clock_skew::excess(offset, median_clock_offset).is_some());
             let unfit = is_off || report.is_some_and(|report| report.unfit_to_lead);
             let is_heard = self.heartbeat_age(*node, now) < inactive_after;
-            let is_lost = self.suspected_for(*node, inactive_after, now) >= replace_after
-                || self.stays_full(map, *node);
+            let missed = self.suspected_for(*node, inactive_after, now);
+            let is_lost = missed >= replace_after || self.stays_full(map, *node);
+            let is_given_up = millis(missed) >= silent_zones::patience_ms(map);
             let room = report.and_then(|report| report.room_bytes).map(|bytes| bytes / ROOM_STEP_BYTES);
-            (*node, [is_heard, is_lost, unfit], room)
+            (*node, [is_heard, is_lost, is_given_up, unfit], room)
         };
         PlanDigest { since: self.since, changes: self.changes, workers: map.workers.keys().map(of).collect() }
     }
@@ -363,7 +411,8 @@ impl Observations {
         let heartbeat = self.workers.get(&node).and_then(|last_seen| last_seen.heartbeat.as_ref());
         let last_heard = heartbeat
             .map_or(Duration::ZERO, |heartbeat| heartbeat.received_running)
-            .max(self.timeouts_restarted);
+            .max(self.timeouts_restarted)
+            .max(self.zone_returned.get(&node).copied().unwrap_or_default());
         let missed = self.running.total().saturating_sub(last_heard);
         if missed < inactive_after {
             return missed;
@@ -654,6 +703,32 @@ mod tests {
         let held = report(1, 1, &[4, 5, 6]);
         observations.record_heartbeat(NodeId(4), &held, WorkerReport::default(), start, Timestamp(0));
         assert_eq!(after_two_minutes(&mut observations, &map, start, &[4, 7, 8, 9], &[5]), [5]);
+    }
+
+    #[test]
+    fn the_workers_of_a_zone_have_time_to_return_one_by_one() {
+        let (mut map, start) = (six(), Instant::now());
+        [8, 9].iter().for_each(|node| map.workers.get_mut(&NodeId(*node)).unwrap().zone = Some("far".into()));
+        let mut observations = observations_of(&map, start);
+        assert_eq!(after_two_minutes(&mut observations, &map, start, &[4, 5, 6, 7], &[8, 9]), [8, 9]);
+        let back = start + SECOND * 120;
+        send_heartbeat(&mut observations, 8, &[9], SECOND * 120, back);
+        assert_eq!(lost(&observations, &map, back), [0; 0]);
+        assert_eq!(after_two_minutes(&mut observations, &map, back, &[4, 5, 6, 7, 8], &[9]), [9]);
+    }
+
+    #[test]
+    fn a_leader_that_has_declined_is_not_deposed() {
+        let (map, now) = (six(), Instant::now());
+        let mut observations = observations_of(&map, now);
+        let mut leads = |node, term, unfit_to_lead| {
+            let own = WorkerReport { unfit_to_lead, ..WorkerReport::default() };
+            observations.record_heartbeat(NodeId(node), &report(term, 1, &[4, 5, 6]), own, now, Timestamp(0));
+            observations.take_deposed()
+        };
+        assert_eq!(leads(4, 1, true), []);
+        assert_eq!(leads(5, 2, false), []);
+        assert_eq!(leads(6, 3, false), [(GroupId(1), NodeId(5), NodeId(6))]);
     }
 
     #[test]

@@ -79,7 +79,9 @@ pub(in crate::node) async fn handle(
         RemoveWorker(RemoveWorker { id }) => leave::remove(coordinator, &group, id, deadline).await,
         MakePlan(request) => Box::pin(plans::make(coordinator, &group, request, deadline)).await,
         ApplyPlan(request) => Box::pin(plans::apply(coordinator, &group, request, deadline)).await,
-        DryRun(operation) => Box::pin(plans::dry_run(coordinator, &group, operation, deadline)).await,
+        WithOptions<DryRun>(operation) => {
+            Box::pin(plans::dry_run(coordinator, &group, operation, deadline)).await.map(WithOptions::bare)
+        },
         GetCoordinators(_) => coordinators_status(coordinator, &group, deadline).await,
         AddCoordinator(AddCoordinator { addr }) => membership::add(coordinator, &group, addr, deadline).await,
         RemoveCoordinator(RemoveCoordinator { which }) => {

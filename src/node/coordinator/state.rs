@@ -14,6 +14,7 @@ use tokio::sync::{Notify, Semaphore};
 use super::{
     admission::{Admission, RefusedFounders},
     observations::Observations,
+    unsteady_zones::UnsteadyZones,
 };
 use crate::{
     cluster::{
@@ -59,6 +60,8 @@ pub(crate) struct Coordinator {
     pub(super) verification_started: Notify,
     /// Observations of the other nodes, while this coordinator leads.
     pub(super) observations: Mutex<Observations>,
+    /// Unlike the observations, these outlast a change of the leader.
+    pub(super) unsteady_zones: Mutex<UnsteadyZones>,
     pub(in crate::node) split_attempts: Mutex<super::split_attempts::Attempts>,
     pub(in crate::node) load_history: Mutex<LoadHistory>,
     /// Empty unless the partitioner is `folders`.
@@ -98,6 +101,7 @@ impl Coordinator {
             merging: tokio::sync::Mutex::default(),
             verification_started: Notify::new(),
             observations: Mutex::default(),
+            unsteady_zones: Mutex::default(),
             split_attempts: Mutex::default(),
             load_history: Mutex::default(),
             heats: Mutex::default(),

@@ -68,6 +68,9 @@ impl ClusterVersion {
     /// Transactions and batches get, test and delete whole rows.
     #[doc(hidden)]
     pub const WHOLE_ROWS: Self = Self(14);
+    /// Leaders have a home, coordinators have zones, and frames between zones are compressed.
+    #[doc(hidden)]
+    pub const ZONES: Self = Self(14);
 }
 
 /// The versions that this binary supports.

@@ -165,6 +165,12 @@ impl Config {
     /// Maximum length of a zone, in characters.
     pub const MAX_ZONE_CHARS: usize = 64;
 
+    /// Returns whether a text may name a zone.
+    #[doc(hidden)]
+    pub fn is_zone(name: &str) -> bool {
+        (1..=Self::MAX_ZONE_CHARS).contains(&name.chars().count()) && !name.chars().any(char::is_control)
+    }
+
     /// Returns the ports of the coordinators that bootstrap a new cluster.
     pub fn initial_coordinators(&self) -> Vec<u16> {
         let free = Self::INITIAL_COORDINATORS.saturating_sub(self.coordinators.len());

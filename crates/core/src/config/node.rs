@@ -301,11 +301,8 @@ fn check_peers(peers: &[Address], own: &Address) -> Result<(), InvalidArgs> {
 }
 
 fn check_zone(zone: Option<&str>) -> Result<(), InvalidArgs> {
-    let is_valid = |zone: &str| {
-        (1..=Config::MAX_ZONE_CHARS).contains(&zone.chars().count()) && !zone.chars().any(char::is_control)
-    };
     match zone {
-        Some(zone) if !is_valid(zone) => {
+        Some(zone) if !Config::is_zone(zone) => {
             Err(InvalidArgs(format!("--zone must be 1 to {} printable characters", Config::MAX_ZONE_CHARS)))
         }
         _ => Ok(()),

@@ -26,6 +26,8 @@ use super::{
 /// The byte that announces options after a value.
 const OPTIONS_FOLLOW: u8 = 1;
 
+const HOME_OPTION: &str = "home_zones";
+
 /// Encoded settings by their names: rows of the table, the schedule of backups, and unconfirmed keyspaces.
 /// In a map, a missing name means the default. In a change of the settings, it means no change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +51,16 @@ impl ClusterOptions {
             let place = place_of(Setting::named(name)?)?;
             place.decode(&mut table::defaults(), bytes).then(|| needed.max(place.rules().since))
         })
+    }
+
+    pub(crate) fn home_zones(&self) -> Vec<String> {
+        self.0.get(HOME_OPTION).and_then(|bytes| decode_plain(bytes).ok()).unwrap_or_default()
+    }
+
+    /// Returns whether the options of a change name another home, which may move replicas.
+    #[doc(hidden)]
+    pub fn changes_home(&self) -> bool {
+        self.0.contains_key(HOME_OPTION)
     }
 
     pub(crate) fn backup_schedule(&self) -> Option<Schedule> {

@@ -23,6 +23,8 @@ use super::{
 const SECOND: u64 = 1_000;
 const HOUR: u64 = 3_600 * SECOND;
 const MIB: u64 = 1 << 20;
+/// The most items of `home_zones`. That is more zones than a shard has replicas.
+const MAX_HOME_ZONES: usize = 16;
 const DURATIONS: RangeInclusive<u64> = Settings::MIN_DURATION_MS..=Settings::MAX_DURATION_MS;
 
 /// All keys of `[cluster]`, in the order in which errors list them.
@@ -108,6 +110,10 @@ pub static SETTINGS: &[Setting] = &[
             .since(ClusterVersion::BIRTHS).restored().root_only() }),
     live("cluster.transfer_bytes_per_second", size(MIB..=16 * 1024 * MIB, 32 * MIB,
         at(|to| &mut to.cluster.transfer_bytes_per_second).since(ClusterVersion::LARGE_SHARDS))),
+    // A restore leaves it out, because the new cluster may stand in other zones.
+    live("cluster.home_zones", Unit::List { max: MAX_HOME_ZONES, is_item: Config::is_zone,
+        item: "a zone of 1 to 64 printable characters, such as east",
+        place: at(|to| &mut to.cluster.home_zones).since(ClusterVersion::ZONES) }),
 ];
 
 /// A row of [`SETTINGS`].

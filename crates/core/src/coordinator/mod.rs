@@ -25,6 +25,8 @@ mod released;
 pub mod scaling;
 pub mod settings;
 #[doc(hidden)]
+pub mod silent_zones;
+#[doc(hidden)]
 pub mod split_size;
 pub mod state;
 pub mod status;

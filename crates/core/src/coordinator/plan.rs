@@ -25,6 +25,7 @@ use super::{
     command::Command,
     observed::{Observed, ObservedShard, ObservedWorker},
     scaling::{Heats, balance},
+    silent_zones,
     split_size::{self, Phase},
 };
 use crate::{
@@ -32,6 +33,7 @@ use crate::{
     ring::{
         map::{ClusterMap, Shard},
         placement::{self, Workers},
+        zones::{worker_rank, zone_of},
     },
 };
 
@@ -75,11 +77,11 @@ impl Default for Policy {
 pub enum Step {
     /// Propose this command to the coordinator group.
     Propose(Command),
-    /// Ask the leader of a shard to transfer its leadership to the primary.
+    /// Ask the leader of a shard to transfer its leadership.
     TransferLeader {
         /// The shard.
         group: GroupId,
-        /// The shard's primary.
+        /// The shard's primary, or its best replica while the primary is unfit.
         to: NodeId,
     },
     /// Split a shard that has grown too large, at the middle that its leader reports.
@@ -98,6 +100,12 @@ pub struct Setbacks {
     pub full: BTreeSet<NodeId>,
     /// The shards whose split for size has failed and may be tried again, each with the time since then.
     pub failed_splits: BTreeMap<GroupId, Duration>,
+    /// The zones of `home_zones` that have failed lately. No leadership is sent there.
+    #[doc(hidden)]
+    pub unsteady_zones: BTreeSet<String>,
+    /// The workers whose processes are known to have ended, on machines that still answer.
+    #[doc(hidden)]
+    pub ended: BTreeSet<NodeId>,
 }
 
 /// Returns the next steps; none if everything is in place or under way. The shards that have load are placed
@@ -109,10 +117,24 @@ pub fn next_steps(
     heats: &Heats,
     setbacks: &Setbacks,
 ) -> Vec<Step> {
+    next_steps_at_home(map, &[], policy, observed, heats, setbacks)
+}
+
+/// Like [`next_steps`], for a cluster with the setting `home_zones`.
+#[doc(hidden)]
+pub fn next_steps_at_home(
+    map: &ClusterMap,
+    home: &[String],
+    policy: &Policy,
+    observed: &Observed,
+    heats: &Heats,
+    setbacks: &Setbacks,
+) -> Vec<Step> {
     if map.shards.is_empty() {
-        return initial_placement(map, policy, observed).map(Step::Propose).into_iter().collect();
+        return initial_placement(map, home, policy, observed).map(Step::Propose).into_iter().collect();
     }
-    let plan = Planner { map, policy, observed, heats, setbacks };
+    let awaited = silent_zones::awaited(map, observed, |node| setbacks.ended.contains(&node));
+    let plan = Planner { map, home, policy, observed, heats, setbacks, awaited };
     let initialized: Vec<GroupId> = plan.newly_initialized();
     if !initialized.is_empty() {
         // A placement proposed together with it would be for an epoch that this command ends.
@@ -141,7 +163,12 @@ pub fn next_steps(
 
 /// Creates the first shards, once all workers that are expected are there, or the first has waited long
 /// enough.
-fn initial_placement(map: &ClusterMap, policy: &Policy, observed: &Observed) -> Option<Command> {
+fn initial_placement(
+    map: &ClusterMap,
+    home: &[String],
+    policy: &Policy,
+    observed: &Observed,
+) -> Option<Command> {
     let is_ready = |node: &&NodeId| is_active(observed, **node) && !map.workers[*node].draining;
     let workers: BTreeSet<NodeId> = map.workers.keys().filter(is_ready).copied().collect();
     // Where the coordinators are workers, too, no more workers are expected.
@@ -152,7 +179,7 @@ fn initial_placement(map: &ClusterMap, policy: &Policy, observed: &Observed) -> 
     }
     // Nothing has to be moved for it yet, so the placement may be as even as possible.
     let policy = placement::Policy { slack_percent: 0, ..policy.placement };
-    let placed = placement::next(map, &Workers::active(workers), &policy);
+    let placed = placement::next_at_home(map, home, &Workers::active(workers), &BTreeSet::new(), &policy);
     let shards: Vec<(Position, Shard)> = placed.shards.into_iter().collect();
     (!shards.is_empty()).then_some(Command::Place { epoch: map.epoch, shards })
 }
@@ -171,10 +198,12 @@ pub fn is_moving(shard: &Shard, report: &ObservedShard) -> bool {
 
 struct Planner<'p> {
     map: &'p ClusterMap,
+    home: &'p [String],
     policy: &'p Policy,
     observed: &'p Observed,
     heats: &'p Heats,
     setbacks: &'p Setbacks,
+    awaited: BTreeMap<&'p str, Duration>,
 }
 
 /// The urgency of a move whose old worker is alive and stays.
@@ -224,7 +253,7 @@ impl Planner<'_> {
         }
         // The other shards stay as they are: they change by themselves, later.
         let pinned = self.map.shards.keys().filter(|start| !stuck.contains(start)).copied().collect();
-        let placed = placement::next_with_pinned(&map, &active, &pinned, &self.policy.placement);
+        let placed = placement::next_at_home(&map, self.home, &active, &pinned, &self.policy.placement);
         let recreated =
             stuck.into_iter().filter_map(|start| Some((start, placed.shards.get(&start)?.clone())));
         recreated.filter(|(_, shard)| !shard.replicas.is_empty()).take(self.policy.changes_max).collect()
@@ -246,7 +275,10 @@ impl Planner<'_> {
     fn changeable(&self, shard: &Shard, workers: &Workers) -> Option<NodeId> {
         let leader = self.leader(shard)?;
         let report = self.report(shard.group)?;
-        let is_lost = |node: &NodeId| !workers.active.contains(node) && !workers.silent.contains(node);
+        let is_lost = |node: &NodeId| {
+            (!workers.active.contains(node) && !workers.silent.contains(node))
+                || (self.is_awaited(*node) && !report.voters.contains(node))
+        };
         // The leader cannot hand over to a damaged worker, whose repair needs more voters in turn.
         let is_damaged = |node| {
             self.observed.workers.get(node).is_some_and(|worker| worker.incomplete && worker.unfit_to_lead)
@@ -257,6 +289,13 @@ impl Planner<'_> {
             // Without a worker to add, the move stays as it is, and has to count as under way.
             && workers.active.iter().any(|node| !shard.replicas.contains(node));
         (!is_moving(shard, report) || shard.replicas.iter().any(is_lost) || has_to_grow).then_some(leader)
+    }
+
+    /// Returns whether a worker would be lost by now, if its whole zone were not silent.
+    fn is_awaited(&self, node: NodeId) -> bool {
+        let is_overdue = |worker: &ObservedWorker| worker.silent_for_ms >= self.map.settings.replace_after_ms;
+        zone_of(self.map, node).is_some_and(|zone| self.awaited.contains_key(zone))
+            && self.observed.workers.get(&node).is_some_and(is_overdue)
     }
 
     /// Returns the workers that keep their replicas: those that are active or may soon be so again. A worker
@@ -275,7 +314,9 @@ impl Planner<'_> {
                 continue;
             } else if report.is_some_and(|report| report.alive && has_room(report)) {
                 workers.active.insert(*node);
-            } else if report.is_none_or(|report| report.alive || report.silent_for_ms < replace_after_ms) {
+            } else if report.is_none_or(|report| report.alive || report.silent_for_ms < replace_after_ms)
+                || self.is_awaited(*node)
+            {
                 workers.silent.insert(*node);
             }
         }
@@ -310,15 +351,17 @@ impl Planner<'_> {
             && self.map.shards.len() <= workers.active.len() + workers.silent.len();
         let slack_percent = if is_one_each { 0 } else { self.policy.placement.slack_percent };
         let policy = placement::Policy { slack_percent, ..self.policy.placement };
-        let by_load = balance::placed_by_load(self.map, self.heats, &workers);
+        let rules = balance::Rules::new(self.map, self.home, &workers);
+        let by_load = balance::placed_by_load(self.map, self.heats, &rules);
         let is_fit = |node: &NodeId| !workers.doubtful.contains(node) && self.leads_well(*node);
         let takers: Vec<NodeId> = workers.active.iter().copied().filter(is_fit).collect();
         loop {
             let mut balanced = Cow::Borrowed(self.map);
             if !by_load.is_empty() {
-                balance::balance(balanced.to_mut(), self.heats, &(&by_load - &pinned), &takers);
+                balance::balance(balanced.to_mut(), self.heats, &(&by_load - &pinned), &takers, &rules);
             }
-            let mut target = placement::next_with_pinned(&balanced, &workers, &(&pinned | &by_load), &policy);
+            let mut target =
+                placement::next_at_home(&balanced, self.home, &workers, &(&pinned | &by_load), &policy);
             for (_, shard) in target.shards.iter_mut().filter(|(start, _)| !pinned.contains(start)) {
                 self.replace_lost_newcomers(shard, &workers);
             }
@@ -348,6 +391,15 @@ impl Planner<'_> {
         let is_free = |node: &&NodeId| lives(node) && !shard.replicas.contains(node);
         let back: Vec<NodeId> = report.voters.iter().filter(is_free).take(lost).copied().collect();
         shard.replicas.extend(back);
+        // A move into a silent zone would block the shard's other changes until the zone returns.
+        for place in 0..shard.replicas.len() {
+            let newcomer = shard.replicas[place];
+            if self.is_awaited(newcomer) && !report.voters.contains(&newcomer) {
+                let is_free =
+                    |node: &&NodeId| workers.active.contains(node) && !shard.replicas.contains(node);
+                shard.replicas[place] = report.voters.iter().find(is_free).copied().unwrap_or(newcomer);
+            }
+        }
     }
 
     fn is_possible(&self, start: Position, target: &ClusterMap) -> bool {
@@ -536,19 +588,36 @@ impl Planner<'_> {
         report.is_some_and(|worker| worker.clock_off_ms.is_none() && !worker.unfit_to_lead)
     }
 
-    /// Returns transfers of leaderships that are not at their primary and can go there now.
+    /// Returns the replica that should take a shard over from its leader: a fit one in a better zone of
+    /// `home_zones`, or the primary. Each transfer improves that order, so none undoes another.
+    fn successor(&self, shard: &Shard, leader: NodeId) -> Option<NodeId> {
+        let order =
+            |node: &NodeId| (worker_rank(self.map, self.home, *node), shard.replicas.first() != Some(node));
+        let is_fit = |node: &NodeId| {
+            is_active(self.observed, *node)
+                && self.leads_well(*node)
+                && !zone_of(self.map, *node).is_some_and(|zone| self.setbacks.unsteady_zones.contains(zone))
+        };
+        shard
+            .replicas
+            .iter()
+            .copied()
+            .filter(is_fit)
+            .min_by_key(order)
+            .filter(|best| order(best) < order(&leader))
+    }
+
+    /// Returns the transfers of leaderships that can happen now.
     fn transfers(&self, changed: &BTreeSet<Position>) -> Vec<Step> {
         let mut transfers = Vec::new();
         for (start, shard) in &self.map.shards {
             if transfers.len() >= self.policy.transfers_max {
                 break;
             }
-            let primary = shard.replicas.first().filter(|node| is_active(self.observed, **node));
-            let Some(primary) = primary.filter(|node| self.leads_well(**node)) else { continue };
             let is_moving = self.report(shard.group).is_none_or(|report| is_moving(shard, report));
-            let elsewhere = self.leader(shard).is_some_and(|leader| leader != *primary);
-            if elsewhere && !is_moving && !changed.contains(start) {
-                transfers.push(Step::TransferLeader { group: shard.group, to: *primary });
+            let leader = self.leader(shard).filter(|_| !is_moving && !changed.contains(start));
+            if let Some(to) = leader.and_then(|leader| self.successor(shard, leader)) {
+                transfers.push(Step::TransferLeader { group: shard.group, to });
             }
         }
         transfers

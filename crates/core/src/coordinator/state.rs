@@ -220,6 +220,12 @@ impl State {
         &self.backups
     }
 
+    /// Returns the setting `home_zones`.
+    #[doc(hidden)]
+    pub fn home_zones(&self) -> Vec<String> {
+        self.options.home_zones()
+    }
+
     /// Returns the schedule of backups.
     pub fn backup_schedule(&self) -> Option<Schedule> {
         self.options.backup_schedule()

@@ -4,5 +4,7 @@ pub mod frontier;
 pub mod map;
 pub mod placement;
 pub mod restore;
+#[doc(hidden)]
+pub mod zones;
 
 pub use quoring_api::partitioner;

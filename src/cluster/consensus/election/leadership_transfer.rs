@@ -45,6 +45,7 @@ impl Group {
         let hold = self.proposer.drain(Instant::now() + drain_time).await;
         // From now on this replica takes no writes in this term, and no longer claims the group.
         self.transfer_term.store(status.term, Ordering::Relaxed);
+        self.handed_over_term.fetch_max(status.term, Ordering::Relaxed);
         let transferred = self.raft.trigger().transfer_leader(to.0).await;
         drop(hold);
         transferred.map_err(|error| Error::Unavailable(error.to_string()))?;
@@ -63,6 +64,21 @@ impl Group {
             () = succeeded => {}
         }
         Err(Error::Unavailable(format!("node {to} did not become the leader of group {}", self.id)))
+    }
+
+    /// Returns the leader that this replica knows, with its term.
+    pub(crate) fn term_and_leader(&self) -> Option<(u64, NodeId)> {
+        self.metrics(|metrics| Some((metrics.current_term, NodeId(metrics.current_leader?))))
+    }
+
+    /// Returns whether the leader of this term, or of a later one, has given up its leadership.
+    pub(crate) fn was_handed_over_since(&self, term: u64) -> bool {
+        self.handed_over_term.load(Ordering::Relaxed) >= term
+    }
+
+    /// Notes a transfer that a leader has announced to all its voters.
+    pub(super) fn note_transfer(&self, leader: &Vote) {
+        self.handed_over_term.fetch_max(leader.leader_id.term, Ordering::Relaxed);
     }
 
     async fn check_transferee(&self, to: NodeId, vote: Vote) -> Result<(), Error> {

@@ -161,6 +161,7 @@ impl Group {
     /// above the log id in the request, which therefore has to meet the floor.
     pub(crate) async fn handle_transfer_leader(&self, body: &[u8]) -> Answer<TransferResponse> {
         let request: TransferLeaderRequest<TypeConfig> = wire::read(body)?;
+        self.note_transfer(request.from_leader());
         if *request.to_node_id() == self.me.0 && !self.should_lead() {
             return Err("a part of this replica's state cannot be read".into());
         }

@@ -92,6 +92,8 @@ pub struct Group {
     pub(super) vote_lock: tokio::sync::Mutex<()>,
     /// The term in which this replica, as leader, has begun to transfer its leadership; 0 if none.
     pub(super) transfer_term: AtomicU64,
+    /// The last term whose leader, to this replica's knowledge, has begun a transfer.
+    pub(super) handed_over_term: AtomicU64,
     /// The voters that this replica, as leader, has last proposed: see [`Group::take_completed_change`].
     pub(super) proposed_voters: Mutex<Option<BTreeSet<NodeId>>>,
     pub(crate) clock: Arc<Clock>,
@@ -220,6 +222,7 @@ impl Group {
             peak_state_bytes: AtomicU64::new(0),
             vote_lock: tokio::sync::Mutex::default(),
             transfer_term: AtomicU64::new(0),
+            handed_over_term: AtomicU64::new(0),
             proposed_voters: Mutex::default(),
             clock,
             clock_confirmed: AtomicBool::new(false),

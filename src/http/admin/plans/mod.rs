@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use hyper::{StatusCode, header::IF_MATCH};
 use quoring_api::bodies::plans::{ChangePlan, Preview, Verdict};
 use quoring_core::{
+    config::WithOptions,
     coordinator::{
         command::Operation,
         operations::{forecast::Newcomers, preview::fingerprint},
@@ -100,8 +101,16 @@ pub(super) async fn dry_run(
     what: &str,
     operation: impl Into<DryRun>,
 ) -> Result<Response, Problem> {
-    let operation: DryRun = operation.into();
-    respond(None, vec![what.into()], call.backend().coordinate(operation, call.deadline).await?)
+    dry_run_with_options(call, what, WithOptions::bare(operation.into())).await
+}
+
+/// Like [`dry_run`], for a change of the settings.
+pub(super) async fn dry_run_with_options(
+    call: &Call,
+    what: &str,
+    operation: WithOptions<DryRun>,
+) -> Result<Response, Problem> {
+    respond(None, vec![what.into()], call.backend().coordinate(operation, call.deadline).await?.value)
 }
 
 async fn make(call: &Call, request: MakePlan) -> Result<Response, Problem> {

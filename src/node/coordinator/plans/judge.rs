@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::{join_all, try_join_all};
 use quoring_api::{error::Error, format::ClusterVersion, ids::GroupId};
 use quoring_core::{
+    config::{ClusterOptions, WithOptions},
     coordinator::{
         command::{Command, Operation},
         merges::Source,
@@ -52,6 +53,18 @@ pub(super) async fn judge(
     scenario: &mut Scenario,
     deadline: Instant,
 ) -> Result<(Preview, Option<Command>), Error> {
+    judge_with_options(coordinator, group, permits, scenario, &ClusterOptions::default(), deadline).await
+}
+
+/// Like [`judge`], for a scenario whose command changes options of the settings.
+pub(super) async fn judge_with_options(
+    coordinator: &Coordinator,
+    group: &CoordinatorReplica,
+    permits: &Arc<Semaphore>,
+    scenario: &mut Scenario,
+    options: &ClusterOptions,
+    deadline: Instant,
+) -> Result<(Preview, Option<Command>), Error> {
     rules::check_combination(&scenario.orders)?;
     let left = deadline.saturating_duration_since(Instant::now());
     let (retry_until, latest) = (deadline.keeping(2.0 * THIRD), leave::within(left, deadline));
@@ -67,9 +80,16 @@ pub(super) async fn judge(
         let (scenario, now) = (scenario.clone(), coordinator.node.host.clock().now());
         let bytes_per_second = coordinator.node.host.throttle.rate();
         let lacks = Knowledge::of(&coordinator.node).lacks;
+        let options = options.clone();
         let task = spawn_blocking(move || {
             let _held = permit;
-            lacks.forecast(state, observed, &scenario, now, bytes_per_second)
+            lacks.forecast_with_options(
+                state,
+                observed,
+                WithOptions::new(&scenario, options),
+                now,
+                bytes_per_second,
+            )
         });
         let Ok(Ok(result)) = timeout_at(latest, task).await else {
             return Err(Error::Unavailable(

@@ -6,6 +6,7 @@ use futures_util::future::try_join_all;
 use quoring_api::error::Error;
 use quoring_core::{
     auth::Change,
+    config::WithOptions,
     coordinator::{
         command::{Command, Operation},
         operations::{
@@ -18,7 +19,7 @@ use quoring_core::{
 };
 use tokio::time::Instant;
 
-use self::judge::{admit, judge};
+use self::judge::{admit, judge, judge_with_options};
 use super::{
     group::propose,
     leave::{self, LATE, PROBE_TIMEOUT},
@@ -112,7 +113,7 @@ async fn commit(
 pub(super) async fn dry_run(
     coordinator: &Coordinator,
     group: &CoordinatorReplica,
-    operation: DryRun,
+    WithOptions { value: operation, options, .. }: WithOptions<DryRun>,
     deadline: Instant,
 ) -> Result<Preview, Error> {
     group.read_barrier(deadline).await?;
@@ -127,7 +128,7 @@ pub(super) async fn dry_run(
                 return Ok(Preview::accepted(state.require_map()?.epoch));
             }
         };
-        try_command(coordinator, group, command, deadline).await
+        try_command(coordinator, group, WithOptions::new(command, options), deadline).await
     };
     verdict(coordinator, judged.await)
 }
@@ -153,7 +154,7 @@ async fn try_join(
 async fn try_command(
     coordinator: &Coordinator,
     group: &CoordinatorReplica,
-    command: Command,
+    WithOptions { value: command, options, .. }: WithOptions<Command>,
     deadline: Instant,
 ) -> Result<Preview, Error> {
     let mut state = coordinator.shared.state().clone();
@@ -163,7 +164,7 @@ async fn try_command(
         Command::Auth { change, .. } => (Some(change), false),
         Command::ChangeSettings(next) => (
             next.auth.as_ref().map(|(_, change)| change),
-            next.settings.replication != map.settings.replication,
+            next.settings.replication != map.settings.replication || options.changes_home(),
         ),
         _ => (None, false),
     };
@@ -172,7 +173,10 @@ async fn try_command(
     }
     if moves_data {
         let mut scenario = Scenario { command: Some(command), ..Scenario::default() };
-        return Ok(judge(coordinator, group, &coordinator.forecasts, &mut scenario, deadline).await?.0);
+        let permits = &coordinator.forecasts;
+        return Ok(judge_with_options(coordinator, group, permits, &mut scenario, &options, deadline)
+            .await?
+            .0);
     }
     let accepted = Preview::accepted(map.epoch);
     state.apply(&command, coordinator.node.host.clock().now()).0.into_result()?;

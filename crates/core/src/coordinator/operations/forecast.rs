@@ -19,6 +19,7 @@ use super::{
     rules,
 };
 use crate::{
+    config::{ClusterOptions, WithOptions},
     coordinator::{
         command::{Command, Operation},
         observed::{Observed, ObservedWorker},
@@ -81,6 +82,20 @@ impl Lacks {
         now: Timestamp,
         bytes_per_second: u64,
     ) -> Result<Preview, Error> {
+        let scenario = WithOptions::new(scenario, ClusterOptions::default());
+        self.forecast_with_options(state, observed, scenario, now, bytes_per_second)
+    }
+
+    /// Like [`Self::forecast`], for a scenario whose command changes options of the settings.
+    #[doc(hidden)]
+    pub fn forecast_with_options(
+        self,
+        state: State,
+        observed: Observed,
+        WithOptions { value: scenario, options }: WithOptions<&Scenario>,
+        now: Timestamp,
+        bytes_per_second: u64,
+    ) -> Result<Preview, Error> {
         let lacks = self.with_observed(&observed);
         let removed = rules::removed_workers(state.require_map()?, &scenario.orders);
         // By the real reports: the model assumes the voters that no leader has reported.
@@ -93,7 +108,7 @@ impl Lacks {
             rules::may_commit(&after.state, &after.observed, &command)?;
             after.commit(&command)?;
         }
-        scenario.command.iter().try_for_each(|command| after.commit(command))?;
+        scenario.command.iter().try_for_each(|command| after.commit_with_options(command, &options))?;
         let is_at_rest = after.run()?;
         let mut preview = compare(&before, &after, bytes_per_second);
         if let [Operation::Merge(_)] = scenario.orders[..] {

@@ -11,6 +11,7 @@ use quoring_api::{
 };
 
 use crate::{
+    config::ClusterOptions,
     coordinator::{
         command::{Command, MergeEvent, Reply},
         observed::{Observed, ObservedShard},
@@ -77,7 +78,16 @@ impl Model {
 
     /// Applies a command.
     pub(super) fn commit(&mut self, command: &Command) -> Result<(), Error> {
-        let (reply, _) = self.state.apply(command, self.now);
+        self.commit_with_options(command, &ClusterOptions::default())
+    }
+
+    /// Applies a command, and the options that belong to its settings.
+    pub(super) fn commit_with_options(
+        &mut self,
+        command: &Command,
+        options: &ClusterOptions,
+    ) -> Result<(), Error> {
+        let (reply, _) = self.state.execute(command, options, self.now);
         self.assume_voters();
         if let (Command::Split { group, at, .. }, Reply::Split { shard, .. }) = (command, &reply) {
             self.divide_bytes(*group, *shard, *at);
@@ -109,13 +119,19 @@ impl Model {
         let (limited, any) = (Policy::default(), usize::MAX);
         let unlimited = Policy { moves_max: any, moves_per_worker_max: any, changes_max: any, ..limited };
         let exact_rounds = MAX_EXACT_WORK / self.map().shards.len().max(1);
+        let home = self.state.home_zones();
         for round in 0..exact_rounds + MAX_UNLIMITED_ROUNDS {
             self.follow_map();
             let (epoch, policy) =
                 (self.map().epoch, if round < exact_rounds { &limited } else { &unlimited });
-            for step in
-                plan::next_steps(self.map(), policy, &self.observed, &Default::default(), &Default::default())
-            {
+            for step in plan::next_steps_at_home(
+                self.map(),
+                &home,
+                policy,
+                &self.observed,
+                &Default::default(),
+                &Default::default(),
+            ) {
                 match step {
                     Step::Propose(command) => self.commit(&command)?,
                     Step::TransferLeader { group, to } => {

@@ -13,7 +13,10 @@ use crate::{
         fitness::{Grade, Lack, Lacks},
         is_majority,
     },
-    ring::map::{ClusterMap, Shard},
+    ring::{
+        map::{ClusterMap, Shard},
+        zones::zone_of,
+    },
 };
 
 /// The most shards or workers that a sentence names.
@@ -71,6 +74,12 @@ pub(super) fn risks(before: &Model, after: &Model, lacks: &Lacks) -> Vec<String>
     let is_needed = |node| receivers.contains(&node) || stuck.is_some() && !map.workers[&node].draining;
     let full = workers(&|node| is_full(node) && is_needed(node));
     let crowded = shards(&|old, new| !map.is_spread(new) && zones(map, new) < zones(old_map, old));
+    let exposed = shards(&|old, new| {
+        survives_any_zone(old_map, old)
+            && !survives_any_zone(map, new)
+            && !map.is_spread(new)
+            && zones(map, new) >= zones(old_map, old)
+    });
     let is_merging = before.state.merge().is_some() && map.epoch != old_map.epoch;
     let all = [
         lost.map(|it| format!("{it} cannot change without a live majority; start the workers that are down")),
@@ -89,6 +98,7 @@ pub(super) fn risks(before: &Model, after: &Model, lacks: &Lacks) -> Vec<String>
         full.map(|it| format!("{it} would have no disk room for another shard; add disks or workers")),
         stuck.map(|it| format!("the drain of {it} would not finish, as some replicas cannot move")),
         crowded.map(|it| format!("{it} would be in fewer zones, with several copies in one")),
+        exposed.map(|it| format!("{it} would no longer survive the loss of any one zone")),
         coordinators(before, after),
         is_merging.then(|| "the merge that is under way would be called off".to_owned()),
     ];
@@ -113,6 +123,13 @@ fn concerned<'m>(before: &'m Model, after: &'m Model) -> Vec<(&'m Shard, &'m Sha
 fn zones(map: &ClusterMap, shard: &Shard) -> usize {
     let zones = shard.replicas.iter().map(|node| map.workers[node].zone.as_ref().ok_or(node));
     zones.collect::<BTreeSet<_>>().len()
+}
+
+/// Returns whether a shard keeps a majority without its largest zone.
+fn survives_any_zone(map: &ClusterMap, shard: &Shard) -> bool {
+    let zone = |node: &NodeId| zone_of(map, *node).ok_or(*node);
+    let outside = |lost: &NodeId| shard.replicas.iter().filter(|node| zone(node) != zone(lost)).count();
+    shard.replicas.iter().all(|lost| is_majority(outside(lost), shard.replicas.len()))
 }
 
 /// Returns the risk of a changed coordinator group that needs all its live members.

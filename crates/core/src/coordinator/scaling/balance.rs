@@ -11,7 +11,8 @@ use quoring_api::ids::{NodeId, Position};
 use super::Heats;
 use crate::ring::{
     map::{ClusterMap, Shard},
-    placement::Workers,
+    placement::{Workers, spread::Spread},
+    zones::worker_rank,
 };
 
 /// After a step, the taker has at most this percentage of the giver's load before it.
@@ -20,32 +21,46 @@ const TAKER_PERCENT: u64 = 90;
 /// The most steps of each kind in one plan. The next plan goes on.
 const MAX_BALANCE_STEPS: usize = 256;
 
-/// Returns the warm shards that need no repair: all their replicas may stay, and use as many zones as they
-/// can.
+/// What placement demands of a shard's replicas. A step that ignored it would be undone by placement.
+pub(in crate::coordinator) struct Rules {
+    /// The workers that may keep replicas, sorted.
+    eligible: Vec<NodeId>,
+    spread: Spread,
+    /// The eligible workers in the best zone of `home_zones`, or all of them.
+    leading: BTreeSet<NodeId>,
+}
+
+impl Rules {
+    pub(in crate::coordinator) fn new(map: &ClusterMap, home: &[String], workers: &Workers) -> Self {
+        let eligible: Vec<NodeId> = workers.active.union(&workers.silent).copied().collect();
+        let rank = |node: &NodeId| worker_rank(map, home, *node);
+        let best = eligible.iter().map(rank).min();
+        let leading = eligible.iter().copied().filter(|node| Some(rank(node)) == best).collect();
+        Self { spread: Spread::new(map, &eligible, home), leading, eligible }
+    }
+
+    fn allow(&self, replicas: &[NodeId]) -> bool {
+        let workers: Result<Vec<usize>, _> =
+            replicas.iter().map(|node| self.eligible.binary_search(node)).collect();
+        workers.is_ok_and(|workers| self.spread.is_kept(&workers))
+            && replicas.first().is_some_and(|primary| self.leading.contains(primary))
+    }
+}
+
+/// Returns the warm shards that need no repair: all their replicas may stay, and keep the rules.
 pub(in crate::coordinator) fn placed_by_load(
     map: &ClusterMap,
     heats: &Heats,
-    workers: &Workers,
+    rules: &Rules,
 ) -> BTreeSet<Position> {
     if !map.settings.scales() || !heats.has_warm() {
         return BTreeSet::new();
     }
-    let eligible: Vec<NodeId> = workers.active.union(&workers.silent).copied().collect();
-    let copies = eligible.len().min(map.settings.replication as usize);
-    let most_zones = zones(map, &eligible).min(copies);
+    let copies = rules.eligible.len().min(map.settings.replication as usize);
     let is_placed = |(_, shard): &(&Position, &Shard)| {
-        heats.is_warm(shard)
-            && shard.replicas.len() == copies
-            && shard.replicas.iter().all(|node| eligible.binary_search(node).is_ok())
-            && zones(map, &shard.replicas) == most_zones
+        heats.is_warm(shard) && shard.replicas.len() == copies && rules.allow(&shard.replicas)
     };
     map.shards.iter().filter(is_placed).map(|(start, _)| *start).collect()
-}
-
-/// Returns the number of zones that some workers are in. A worker without a zone shares none.
-fn zones(map: &ClusterMap, nodes: &[NodeId]) -> usize {
-    let zone = |node: &NodeId| map.workers.get(node).and_then(|worker| worker.zone.as_ref()).ok_or(*node);
-    nodes.iter().map(zone).collect::<BTreeSet<_>>().len()
 }
 
 /// Changes the replicas of the `movable` shards, so that the load is even. Only `takers` get more.
@@ -54,12 +69,15 @@ pub(in crate::coordinator) fn balance(
     heats: &Heats,
     movable: &BTreeSet<Position>,
     takers: &[NodeId],
+    rules: &Rules,
 ) {
     let Some(levels) = heats.levels(map) else { return };
     let heats: BTreeMap<Position, u64> = map.shards.keys().copied().zip(levels).collect();
     for role in [Role::Leader, Role::Follower] {
         for _ in 0..MAX_BALANCE_STEPS {
-            let Some((start, replicas)) = Loads::of(map, &heats, takers).step(role, movable) else { break };
+            let Some((start, replicas)) = Loads::of(map, &heats, takers, rules).step(role, movable) else {
+                break;
+            };
             map.shards.entry(start).and_modify(|shard| shard.replicas = replicas);
         }
     }
@@ -75,12 +93,18 @@ struct Loads<'m> {
     map: &'m ClusterMap,
     heats: &'m BTreeMap<Position, u64>,
     takers: &'m [NodeId],
+    rules: &'m Rules,
     /// The heat of the shards that each worker leads, and of all that it holds.
     workers: BTreeMap<NodeId, [u64; 2]>,
 }
 
 impl<'m> Loads<'m> {
-    fn of(map: &'m ClusterMap, heats: &'m BTreeMap<Position, u64>, takers: &'m [NodeId]) -> Self {
+    fn of(
+        map: &'m ClusterMap,
+        heats: &'m BTreeMap<Position, u64>,
+        takers: &'m [NodeId],
+        rules: &'m Rules,
+    ) -> Self {
         let mut workers: BTreeMap<NodeId, [u64; 2]> = BTreeMap::new();
         for (shard, heat) in map.shards.values().zip(heats.values()) {
             for (place, node) in shard.replicas.iter().enumerate() {
@@ -88,7 +112,7 @@ impl<'m> Loads<'m> {
                 (*led, *held) = (*led + if place == 0 { *heat } else { 0 }, *held + heat);
             }
         }
-        Self { map, heats, takers, workers }
+        Self { map, heats, takers, rules, workers }
     }
 
     fn load(&self, node: NodeId, role: Role) -> u64 {
@@ -129,25 +153,21 @@ impl<'m> Loads<'m> {
 
     /// Returns the replicas after a worker has taken a place; `None` if it cannot.
     fn given(&self, replicas: &[NodeId], place: usize, taker: NodeId) -> Option<Vec<NodeId>> {
-        let mut after = replicas.to_vec();
-        let own = match replicas.iter().position(|node| *node == taker) {
-            Some(own) => Some(own).filter(|_| place == 0)?,
-            None => {
-                let keeps_zones = |leaving: &usize| {
-                    let mut after = replicas.to_vec();
-                    after[*leaving] = taker;
-                    zones(self.map, &after) >= zones(self.map, replicas)
-                };
-                // A new leader takes the copy of any worker, best that of the busiest.
-                let leaving = if place == 0 { 0..replicas.len() } else { place..place + 1 };
-                leaving
-                    .filter(keeps_zones)
-                    .max_by_key(|leaving| self.load(replicas[*leaving], Role::Follower))?
-            }
+        let leaving = match replicas.iter().position(|node| *node == taker) {
+            Some(own) if place == 0 => own..own + 1,
+            Some(_) => return None,
+            // A new leader takes the copy of any worker, best that of the busiest.
+            None if place == 0 => 0..replicas.len(),
+            None => place..place + 1,
         };
-        after[own] = taker;
-        after.swap(place, own);
-        Some(after)
+        let without = |leaving: usize| {
+            let mut after = replicas.to_vec();
+            after[leaving] = taker;
+            after.swap(place, leaving);
+            after
+        };
+        let allowed = leaving.filter(|leaving| self.rules.allow(&without(*leaving)));
+        allowed.max_by_key(|leaving| self.load(replicas[*leaving], Role::Follower)).map(without)
     }
 }
 

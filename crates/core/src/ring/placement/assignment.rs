@@ -10,6 +10,7 @@ use quoring_api::ids::{NodeId, Position};
 
 use super::{
     shares::{self, Share},
+    spread::{Need, Spread},
     tokens::{Open, Tokens},
 };
 use crate::ring::map::ClusterMap;
@@ -48,9 +49,7 @@ pub(super) struct Slot {
 pub(super) struct Assignment {
     pub(super) slots: Vec<Slot>,
     pub(super) nodes: Vec<NodeId>,
-    /// The zone index of each worker; a worker without a zone has an index of its own.
-    zones: Vec<usize>,
-    zone_count: usize,
+    spread: Spread,
     tokens: Tokens,
     /// Whether a worker may receive more replicas.
     accepts: Vec<bool>,
@@ -63,15 +62,6 @@ pub(super) struct Assignment {
     upper: Vec<usize>,
 }
 
-/// The zones that a worker may be picked from.
-#[derive(Clone, Copy)]
-enum Zone {
-    /// Only zones that the shard has no replica in.
-    New,
-    /// Any zone.
-    Any,
-}
-
 impl Assignment {
     pub(super) fn new(
         map: &ClusterMap,
@@ -79,9 +69,10 @@ impl Assignment {
         active: &BTreeSet<NodeId>,
         pinned: &BTreeSet<Position>,
         policy: &Policy,
+        home: &[String],
     ) -> Self {
         let index: BTreeMap<NodeId, usize> = nodes.iter().enumerate().map(|(i, node)| (*node, i)).collect();
-        let (zones, sizes) = zones(map, nodes);
+        let spread = Spread::new(map, nodes, home);
         let copies = nodes.len().min(map.settings.replication as usize);
         let mut load = vec![0; nodes.len()];
         let mut slots = Vec::with_capacity(map.shards.len());
@@ -100,31 +91,30 @@ impl Assignment {
             let fixed = pinned.contains(start) || (!shard.initialized && !shard.replicas.is_empty());
             slots.push(Slot { start: *start, replicas, draining, gone, fixed });
         }
-        let shares = shares::shares(&sizes, slots.len() as u64, copies as u64);
+        let shares = shares::shares(&spread.zones, slots.len() as u64, copies as u64);
         let bound = |of: &dyn Fn(Share) -> u64| -> Vec<usize> {
             let whole = |zone: &usize| usize::try_from(of(shares[*zone])).unwrap_or(usize::MAX);
-            zones.iter().map(whole).collect()
+            spread.zone_of.iter().map(whole).collect()
         };
         Self {
             lower: bound(&|share| share.lower(policy.slack_percent)),
             fair: bound(&Share::fair),
             upper: bound(&|share| share.upper(policy.slack_percent)),
             tokens: Tokens::new(nodes, policy.tokens.max(1)),
-            zone_count: sizes.len(),
             accepts: nodes.iter().map(|node| active.contains(node)).collect(),
             nodes: nodes.to_vec(),
             slots,
-            zones,
+            spread,
             copies,
             load,
         }
     }
 
     /// Removes the surplus replicas that shards have after `replication` was lowered: first doubtful ones,
-    /// then those that share a zone, those on full disks, and the most loaded. Among equals, the primary
-    /// stays. Doubtful workers receive nothing in return.
+    /// then those that their zones can spare, those on full disks, and the most loaded. Among equals, the
+    /// primary stays. Doubtful workers receive nothing in return.
     pub(super) fn trim(&mut self, doubtful: &BTreeSet<NodeId>) {
-        let Assignment { slots, nodes, load, zones, copies, accepts, .. } = self;
+        let Assignment { slots, nodes, load, spread, copies, accepts, .. } = self;
         for (accepts, node) in accepts.iter_mut().zip(&*nodes) {
             *accepts &= !doubtful.contains(node);
         }
@@ -132,12 +122,12 @@ impl Assignment {
             while replicas.len() > *copies {
                 let rank = |place: &usize| {
                     let worker = replicas[*place];
-                    let in_zone = replicas.iter().filter(|other| zones[**other] == zones[worker]).count();
                     // A fixed shard loses its surplus later. No replica should move to make room for that
                     // surplus, so its last replicas do not count, whatever the load is.
                     (!*fixed).then_some((
                         doubtful.contains(&nodes[worker]),
-                        *copies > 1 && in_zone > 1,
+                        *copies > 1 && spread.is_excess(replicas, worker),
+                        spread.is_spare(replicas, worker),
                         !accepts[worker],
                         *place > 0,
                         load[worker],
@@ -149,26 +139,26 @@ impl Assignment {
         }
     }
 
-    /// Adds the missing replicas of every shard, to workers below their bounds first. A new zone takes
-    /// precedence over an even load.
+    /// Adds the missing replicas of every shard, to workers below their bounds first. The bounds of the zones
+    /// take precedence over an even load.
     pub(super) fn fill(&mut self) {
-        let Assignment { slots, tokens, load, lower, upper, zones, copies, accepts, .. } = self;
+        let Assignment { slots, tokens, load, lower, upper, spread, copies, accepts, .. } = self;
         let mut below = Open::new(tokens, |worker| accepts[worker] && load[worker] < lower[worker]);
         let mut room = Open::new(tokens, |worker| accepts[worker] && load[worker] < upper[worker]);
         let mut all = Open::new(tokens, |worker| accepts[worker]);
         for slot in slots.iter_mut().filter(|slot| !slot.fixed) {
             while slot.replicas.len() < *copies {
-                let mut pick = |zone: Zone| {
-                    let suits = |worker: usize| match zone {
-                        Zone::New => slot.replicas.iter().all(|other| zones[*other] != zones[worker]),
-                        Zone::Any => !slot.replicas.contains(&worker),
-                    };
+                let pick = |need: Need| {
+                    let suits = |worker: usize| spread.suits(&slot.replicas, worker, need);
                     below
                         .pick(slot.start, suits)
                         .or_else(|| room.pick(slot.start, suits))
                         .or_else(|| all.pick(slot.start, suits))
                 };
-                let Some(worker) = pick(Zone::New).or_else(|| pick(Zone::Any)) else { break };
+                let lacking = spread.lacks(&slot.replicas).then_some(Need::Lacking);
+                let Some(worker) = lacking.into_iter().chain([Need::Room, Need::Any]).find_map(pick) else {
+                    break;
+                };
                 slot.replicas.push(worker);
                 load[worker] += 1;
                 if load[worker] >= lower[worker] {
@@ -181,13 +171,15 @@ impl Assignment {
         }
     }
 
-    /// Replaces replicas that share a zone as long as there are zones without a replica of the shard.
+    /// Moves replicas to other zones until every zone is within its bounds, or no worker there takes one.
     pub(super) fn spread(&mut self) {
-        let crowded: Vec<usize> = (0..self.slots.len()).filter(|slot| self.is_crowded(*slot)).collect();
+        let is_crowded =
+            |index: &usize| !self.slots[*index].fixed && !self.spread.is_kept(&self.slots[*index].replicas);
+        let crowded: Vec<usize> = (0..self.slots.len()).filter(is_crowded).collect();
         if crowded.is_empty() {
             return;
         }
-        let Assignment { tokens, load, upper, zones, accepts, .. } = &*self;
+        let Assignment { tokens, load, upper, spread, accepts, .. } = &*self;
         let mut room = Open::new(tokens, |worker| accepts[worker] && load[worker] < upper[worker]);
         let mut all = Open::new(tokens, |worker| accepts[worker]);
         let mut moves = Vec::new();
@@ -197,10 +189,14 @@ impl Assignment {
         for index in crowded {
             let slot = &self.slots[index];
             let mut replicas = slot.replicas.clone();
-            while let Some(place) = most_loaded_in_shared_zone(&replicas, zones, &load) {
-                let suits = |worker: usize| replicas.iter().all(|other| zones[*other] != zones[worker]);
-                let picked = room.pick(slot.start, suits).or_else(|| all.pick(slot.start, suits));
-                let Some(worker) = picked else { break };
+            while let Some(place) = first_to_leave(&replicas, spread, &load) {
+                let lacking = spread.lacks(&replicas).then_some(Need::Lacking);
+                let excess = spread.is_excess(&replicas, replicas[place]).then_some(Need::Room);
+                let pick = |need: Need| {
+                    let suits = |worker: usize| spread.suits(&replicas, worker, need);
+                    room.pick(slot.start, suits).or_else(|| all.pick(slot.start, suits))
+                };
+                let Some(worker) = lacking.into_iter().chain(excess).find_map(pick) else { break };
                 load[replicas[place]] -= 1;
                 load[worker] += 1;
                 if load[worker] >= upper[worker] {
@@ -213,12 +209,6 @@ impl Assignment {
         for (slot, place, worker) in moves {
             self.reassign(slot, place, worker);
         }
-    }
-
-    fn is_crowded(&self, slot: usize) -> bool {
-        let slot = &self.slots[slot];
-        let zones: BTreeSet<usize> = slot.replicas.iter().map(|worker| self.zones[*worker]).collect();
-        !slot.fixed && zones.len() < slot.replicas.len().min(self.zone_count)
     }
 
     /// Moves replicas until every worker is within its bounds, or as close as zones allow.
@@ -320,15 +310,9 @@ impl Assignment {
         moved
     }
 
-    /// Returns whether `worker` may replace the replica at `place` without the shard losing a zone.
     fn may_replace(&self, slot: usize, place: usize, worker: usize) -> bool {
         let replicas = &self.slots[slot].replicas;
-        let zone = |worker: usize| self.zones[worker];
-        let others = || replicas.iter().enumerate().filter(|(other, _)| *other != place).map(|(_, w)| *w);
-        !replicas.contains(&worker)
-            && (zone(worker) == zone(replicas[place])
-                || others().all(|other| zone(other) != zone(worker))
-                || others().any(|other| zone(other) == zone(replicas[place])))
+        self.spread.may_replace(replicas, replicas[place], worker)
     }
 
     fn reassign(&mut self, slot: usize, place: usize, worker: usize) {
@@ -353,32 +337,9 @@ fn push_lane(
     }
 }
 
-/// Returns the place of the most loaded replica among those that share a zone with another. The primary is
-/// chosen only if its load is strictly the highest.
-fn most_loaded_in_shared_zone(replicas: &[usize], zones: &[usize], load: &[usize]) -> Option<usize> {
-    let shares_zone = |place: &usize| {
-        let zone = zones[replicas[*place]];
-        replicas.iter().filter(|other| zones[**other] == zone).count() > 1
-    };
-    (0..replicas.len()).filter(shares_zone).max_by_key(|place| (load[replicas[*place]], *place))
-}
-
-/// Returns each worker's zone as an index, and the number of workers in each zone.
-fn zones(map: &ClusterMap, nodes: &[NodeId]) -> (Vec<usize>, Vec<u64>) {
-    let mut named: BTreeMap<&str, usize> = BTreeMap::new();
-    let mut sizes = Vec::new();
-    let mut zones = Vec::with_capacity(nodes.len());
-    for node in nodes {
-        let name = map.workers.get(node).and_then(|worker| worker.zone.as_deref());
-        let zone = match name {
-            Some(name) => *named.entry(name).or_insert(sizes.len()),
-            None => sizes.len(),
-        };
-        if zone == sizes.len() {
-            sizes.push(0);
-        }
-        sizes[zone] += 1;
-        zones.push(zone);
-    }
-    (zones, sizes)
+/// Returns the place of the replica that its zone can spare best: one above the cap, and then the most
+/// loaded. The primary is chosen only if its load is strictly the highest.
+fn first_to_leave(replicas: &[usize], spread: &Spread, load: &[usize]) -> Option<usize> {
+    let spare = (0..replicas.len()).filter(|place| spread.is_spare(replicas, replicas[*place]));
+    spare.max_by_key(|place| (spread.is_excess(replicas, replicas[*place]), load[replicas[*place]], *place))
 }

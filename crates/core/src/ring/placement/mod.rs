@@ -5,12 +5,13 @@
 //!
 //! Goals, in this order:
 //! 1. every shard has min(replication, eligible workers) replicas on eligible workers;
-//! 2. its replicas are in as many zones as possible;
+//! 2. its replicas are spread over the zones, and over those of `home_zones` first (`spread.rs`);
 //! 3. no worker holds more than ceil((1 + slack) · share) replicas, or fewer than
 //!    floor((1 − slack) · share); a share is the average, as far as unequal zones allow it (`shares.rs`);
 //! 4. no worker is the primary of more than ceil((1 + slack) · average) shards, or of fewer than
 //!    floor((1 − slack) · average). As far as the replicas allow it, these bounds are rounded the other
-//!    way: with one shard per worker, each worker leads one.
+//!    way: with one shard per worker, each worker leads one. With `home_zones`, only the workers of the first
+//!    listed zone that has any are primaries.
 //!
 //! A replica moves only if one of these goals requires it. The lower bounds give a new worker its part:
 //! about K/N of the data, and not more. [`next`] applied to its own result changes nothing.
@@ -20,6 +21,7 @@
 mod assignment;
 mod primaries;
 mod shares;
+pub(crate) mod spread;
 mod tokens;
 
 #[cfg(test)]
@@ -31,11 +33,14 @@ use quoring_api::ids::{NodeId, Position};
 
 pub use self::assignment::Policy;
 use self::{
-    assignment::Assignment,
+    assignment::{Assignment, Slot},
     primaries::{Bounds, Choice},
     shares::Share,
 };
-use crate::ring::map::{ClusterMap, Shard, equal_ranges};
+use crate::ring::{
+    map::{ClusterMap, Shard, equal_ranges},
+    zones::worker_rank,
+};
 
 /// The workers that are eligible to hold replicas. All others lose theirs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -75,6 +80,18 @@ pub fn next_with_pinned(
     pinned: &BTreeSet<Position>,
     policy: &Policy,
 ) -> ClusterMap {
+    next_at_home(map, &[], workers, pinned, policy)
+}
+
+/// Like [`next_with_pinned`], for a cluster with the setting `home_zones`.
+#[doc(hidden)]
+pub fn next_at_home(
+    map: &ClusterMap,
+    home: &[String],
+    workers: &Workers,
+    pinned: &BTreeSet<Position>,
+    policy: &Policy,
+) -> ClusterMap {
     let mut next = map.clone();
     let is_known = |node: &NodeId| map.workers.contains_key(node);
     let full = map.settings.replication as usize;
@@ -88,14 +105,15 @@ pub fn next_with_pinned(
         next.shards = equal_ranges(map.settings.shards).map(|start| (start, empty.clone())).collect();
     }
     let eligible: Vec<NodeId> = workers.active.union(&workers.silent).copied().filter(is_known).collect();
-    let mut assignment = Assignment::new(&next, &eligible, &workers.active, pinned, policy);
+    let mut assignment = Assignment::new(&next, &eligible, &workers.active, pinned, policy, home);
     if has_surplus {
         assignment.trim(&workers.doubtful);
     }
     assignment.fill();
     assignment.spread();
     assignment.even_out();
-    choose_primaries(&mut assignment, policy);
+    let ranks: Vec<usize> = eligible.iter().map(|node| worker_rank(map, home, *node)).collect();
+    choose_primaries(&mut assignment, &ranks, policy);
     for (shard, slot) in next.shards.values_mut().zip(&assignment.slots).filter(|(_, slot)| !slot.fixed) {
         let mut replicas: Vec<NodeId> =
             slot.replicas.iter().map(|worker| assignment.nodes[*worker]).collect();
@@ -108,9 +126,12 @@ pub fn next_with_pinned(
     next
 }
 
-fn choose_primaries(assignment: &mut Assignment, policy: &Policy) {
-    let workers = assignment.nodes.len();
-    let share = Share { replicas: assignment.slots.len() as u64, divisor: workers as u64 };
+/// Makes a replica of the best rank the primary of each shard. `ranks` has the rank of each worker.
+fn choose_primaries(assignment: &mut Assignment, ranks: &[usize], policy: &Policy) {
+    let workers = ranks.len();
+    let best = ranks.iter().min();
+    let leading: Vec<usize> = (0..workers).filter(|worker| Some(&ranks[*worker]) == best).collect();
+    let share = Share { replicas: assignment.slots.len() as u64, divisor: leading.len() as u64 };
     let whole = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
     let bounds =
         |(lower, upper)| Bounds { lower: whole(lower), fair: whole(share.fair()), upper: whole(upper) };
@@ -118,8 +139,14 @@ fn choose_primaries(assignment: &mut Assignment, policy: &Policy) {
     let mut choices: Vec<Choice<'_>> = assignment
         .slots
         .iter_mut()
-        .map(|slot| Choice { fixed: slot.fixed, eligible: slot.replicas.len(), replicas: &mut slot.replicas })
+        .map(|Slot { replicas, fixed, .. }| {
+            if !*fixed {
+                replicas.sort_by_key(|worker| ranks[*worker]);
+            }
+            let eligible = replicas.iter().take_while(|worker| ranks[**worker] == ranks[replicas[0]]).count();
+            Choice { fixed: *fixed, eligible, replicas }
+        })
         .collect();
-    primaries::balance(&mut choices, workers, bounds((share.lower(slack), share.upper(slack))));
-    primaries::balance(&mut choices, workers, bounds(share.inner(slack)));
+    primaries::balance(&mut choices, workers, &leading, bounds((share.lower(slack), share.upper(slack))));
+    primaries::balance(&mut choices, workers, &leading, bounds(share.inner(slack)));
 }

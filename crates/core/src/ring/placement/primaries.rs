@@ -25,15 +25,15 @@ pub(super) struct Choice<'a> {
     pub(super) fixed: bool,
 }
 
-/// Reorders replicas until each of the `workers` is within the bounds, or as close as possible.
-pub(super) fn balance(shards: &mut [Choice<'_>], workers: usize, bounds: Bounds) {
+/// Reorders replicas until each of the `leading` workers is within the bounds, or as close as possible.
+pub(super) fn balance(shards: &mut [Choice<'_>], workers: usize, leading: &[usize], bounds: Bounds) {
     let mut primaries = Primaries::new(shards, workers);
     let Bounds { lower, fair, upper } = bounds;
     // Moves from workers above the bounds to workers below them come first, as each corrects both.
-    primaries.shift(|count| count > upper, |count| count < lower);
-    primaries.shift(|count| count > fair, |count| count < lower);
-    primaries.shift(|count| count > lower, |count| count < lower);
-    primaries.shift(|count| count > upper, |count| count < upper);
+    primaries.shift(leading, |count| count > upper, |count| count < lower);
+    primaries.shift(leading, |count| count > fair, |count| count < lower);
+    primaries.shift(leading, |count| count > lower, |count| count < lower);
+    primaries.shift(leading, |count| count > upper, |count| count < upper);
 }
 
 struct Primaries<'s, 'a> {
@@ -61,9 +61,9 @@ impl<'s, 'a> Primaries<'s, 'a> {
     }
 
     /// Moves primaries from workers that are `over` to workers that are `under`, while there is a path.
-    fn shift(&mut self, over: impl Fn(usize) -> bool, under: impl Fn(usize) -> bool) {
-        for worker in 0..self.count.len() {
-            while over(self.count[worker]) && self.count.iter().any(|count| under(*count)) {
+    fn shift(&mut self, leading: &[usize], over: impl Fn(usize) -> bool, under: impl Fn(usize) -> bool) {
+        for &worker in leading {
+            while over(self.count[worker]) && leading.iter().any(|other| under(self.count[*other])) {
                 let Some(path) = self.path(worker, &under) else { break };
                 for (shard, to) in path {
                     self.reassign(shard, to);

@@ -5,6 +5,8 @@
 //! and 4 workers and three copies, the two workers that are alone in their zones must hold a copy of every
 //! shard. Zones win, so a worker's bounds are derived from the average of its zone.
 
+use super::spread::Zone;
+
 /// The fair load of each worker in a zone, as a fraction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Share {
@@ -42,45 +44,40 @@ impl Share {
     }
 }
 
-/// Returns the shares of zones with these numbers of workers, each at least 1, for `shards` shards of
-/// `copies` replicas. There are at least `copies` workers.
+/// Returns the shares of the zones, for `shards` shards of `copies` replicas.
 ///
-/// Every worker gets the same, with one restriction per zone: at most one replica of each shard if there
-/// are enough zones for all copies, and at least one of each if there are not. Violations are fixed step by
-/// step, and the rest is redistributed among the other zones (as CSS resolves flexible lengths: of the two
-/// kinds of violation the larger is fixed first).
-pub(super) fn shares(zones: &[u64], shards: u64, copies: u64) -> Vec<Share> {
-    let count = zones.len() as u64;
-    let least = if count <= copies { shards } else { 0 };
-    let most = |workers: u64| {
-        if count >= copies { shards } else { shards * workers.min(copies - count + 1) }
-    };
+/// Every worker gets the same, as far as the bounds of its zone allow. Violations are fixed step by step, and
+/// the rest is redistributed among the other zones (as CSS resolves flexible lengths: of the two kinds of
+/// violation the larger is fixed first).
+pub(super) fn shares(zones: &[Zone], shards: u64, copies: u64) -> Vec<Share> {
+    let workers = |zone: &Zone| zone.workers as u64;
+    let least = |zone: &Zone| shards * zone.least as u64;
+    let most = |zone: &Zone| shards * zone.most as u64;
     let mut fixed: Vec<Option<u64>> = vec![None; zones.len()];
     loop {
-        let free_workers: u64 =
-            zones.iter().zip(&fixed).filter(|(_, fixed)| fixed.is_none()).map(|(workers, _)| workers).sum();
+        let free = || zones.iter().zip(&fixed).filter(|(_, fixed)| fixed.is_none()).map(|(zone, _)| zone);
+        let free_workers: u64 = free().map(workers).sum();
         let rest = (shards * copies).saturating_sub(fixed.iter().flatten().sum());
         // A zone's violation, multiplied by `free_workers` to stay an integer.
-        let violation = |workers: u64| {
-            let wanted = i128::from(rest) * i128::from(workers);
+        let violation = |zone: &Zone| {
+            let wanted = i128::from(rest) * i128::from(workers(zone));
             let limit = |replicas: u64| i128::from(replicas) * i128::from(free_workers);
-            wanted.clamp(limit(least), limit(most(workers))) - wanted
+            wanted.clamp(limit(least(zone)), limit(most(zone))) - wanted
         };
-        let free = || zones.iter().zip(&fixed).filter(|(_, fixed)| fixed.is_none());
-        let total: i128 = free().map(|(workers, _)| violation(*workers)).sum();
+        let total: i128 = free().map(violation).sum();
         let to_fix: Vec<Option<u64>> = zones
             .iter()
             .zip(&fixed)
-            .map(|(workers, fixed)| match violation(*workers) {
+            .map(|(zone, fixed)| match violation(zone) {
                 _ if fixed.is_some() => None,
-                violation if violation > 0 && total >= 0 => Some(least),
-                violation if violation < 0 && total <= 0 => Some(most(*workers)),
+                violation if violation > 0 && total >= 0 => Some(least(zone)),
+                violation if violation < 0 && total <= 0 => Some(most(zone)),
                 _ => None,
             })
             .collect();
         if to_fix.iter().all(Option::is_none) {
-            let share = |(workers, fixed): (&u64, &Option<u64>)| match fixed {
-                Some(replicas) => Share { replicas: *replicas, divisor: *workers },
+            let share = |(zone, fixed): (&Zone, &Option<u64>)| match fixed {
+                Some(replicas) => Share { replicas: *replicas, divisor: workers(zone) },
                 None => Share { replicas: rest, divisor: free_workers },
             };
             return zones.iter().zip(&fixed).map(share).collect();
@@ -96,6 +93,12 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::ring::placement::spread::bounds;
+
+    fn shares(zones: &[u64], shards: u64, copies: u64) -> Vec<Share> {
+        let sizes: Vec<usize> = zones.iter().map(|size| *size as usize).collect();
+        super::shares(&bounds(&sizes, copies as usize, &[]), shards, copies)
+    }
 
     fn of(zones: &[u64], shards: u64, copies: u64) -> Vec<(u64, u64)> {
         shares(zones, shards, copies).iter().map(|share| (share.replicas, share.divisor)).collect()

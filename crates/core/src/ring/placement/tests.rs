@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 use quoring_api::ids::{GroupId, NodeId};
 
-use super::{Policy, Workers, next, shares};
+use super::{Policy, Workers, next, next_at_home, shares};
 use crate::{
     config::Settings,
     ring::map::{
@@ -36,7 +36,12 @@ fn all(map: &ClusterMap) -> BTreeSet<NodeId> {
 /// Computes placement as the coordinators do: new shards are numbered, and initialized before the next
 /// change.
 fn place(map: &ClusterMap, eligible: &BTreeSet<NodeId>) -> ClusterMap {
-    let mut placed = next(map, &Workers::active(eligible.clone()), &Policy::default());
+    place_at_home(map, &[], eligible)
+}
+
+fn place_at_home(map: &ClusterMap, home: &[String], eligible: &BTreeSet<NodeId>) -> ClusterMap {
+    let workers = Workers::active(eligible.clone());
+    let mut placed = next_at_home(map, home, &workers, &BTreeSet::new(), &Policy::default());
     for (index, shard) in placed.shards.values_mut().enumerate() {
         shard.group = GroupId(index as u64 + 1);
         shard.initialized = true;
@@ -87,7 +92,8 @@ fn check_primaries(map: &ClusterMap, eligible: &BTreeSet<NodeId>) {
     assert!(leads.values().all(|count| (lower..=upper).contains(count)), "{lower} to {upper}: {leads:?}");
 }
 
-/// Checks that each shard has replicas in as many zones as possible.
+/// Checks that each shard has replicas in as many zones as possible, and that no zone holds more than it
+/// must.
 #[track_caller]
 fn check_zones(map: &ClusterMap, eligible: &BTreeSet<NodeId>) {
     let zone = |node: &NodeId| match &map.workers[node].zone {
@@ -98,6 +104,13 @@ fn check_zones(map: &ClusterMap, eligible: &BTreeSet<NodeId>) {
     for shard in map.shards.values() {
         let used: BTreeSet<_> = shard.replicas.iter().map(zone).collect();
         assert_eq!(used.len(), shard.replicas.len().min(zones.len()), "{shard:?}");
+        let held = |name: &String| shard.replicas.iter().filter(|node| zone(node) == *name).count();
+        let most = used.iter().map(held).max().unwrap();
+        let below = |name: &String| eligible.iter().filter(|node| zone(node) == *name).count().min(most - 1);
+        assert!(
+            zones.iter().map(below).sum::<usize>() < shard.replicas.len(),
+            "a lower cap would do: {shard:?}"
+        );
     }
 }
 
@@ -142,7 +155,7 @@ proptest! {
 
     #[test]
     fn zones_are_spread_whatever_their_sizes(
-        shards in 1u32..60, replication in 1u32..5, zones in proptest::collection::vec(zone(), 1..16),
+        shards in 1u32..60, replication in 1u32..8, zones in proptest::collection::vec(zone(), 1..16),
         joins in proptest::collection::vec(zone(), 0..5), leaves: u32,
     ) {
         let mut map = cluster(shards, replication, &zones);
@@ -161,6 +174,45 @@ proptest! {
             check_zones(&placed, &stay);
             prop_assert_eq!(&place(&placed, &stay), &placed, "nothing more to do");
         }
+    }
+
+    #[test]
+    fn another_replication_keeps_the_caps(
+        shards in 1u32..40, from in 1u32..8, to in 1u32..8, zones in proptest::collection::vec(zone(), 7..16),
+    ) {
+        let mut map = cluster(shards, from, &zones);
+        map = place(&map, &all(&map));
+        map.settings.replication = to;
+        check_zones(&place(&map, &all(&map)), &all(&map));
+    }
+
+    #[test]
+    fn the_home_has_every_primary_and_of_two_zones_every_majority(
+        shards in 1u32..40, replication in 1u32..8, zones in proptest::collection::vec(0u8..4, 1..12),
+        home in proptest::collection::vec(0u8..5, 1..4), is_new: bool,
+    ) {
+        let mut map = cluster(shards, replication, &zones.iter().copied().map(Some).collect::<Vec<_>>());
+        if !is_new {
+            map = place(&map, &all(&map));
+        }
+        let names: Vec<String> = home.iter().map(|zone| format!("z{zone}")).collect();
+        let placed = place_at_home(&map, &names, &all(&map));
+        prop_assert_eq!(&place_at_home(&placed, &names, &all(&map)), &placed, "nothing more to do");
+        let is_two = zones.iter().collect::<BTreeSet<_>>().len() == 2;
+        if !is_two {
+            check_zones(&placed, &all(&map));
+        }
+        let Some(first) = home.iter().find(|zone| zones.contains(zone)) else { return Ok(()) };
+        let at_home: BTreeSet<NodeId> =
+            all(&map).into_iter().zip(&zones).filter(|(_, zone)| *zone == first).map(|(node, _)| node).collect();
+        for shard in placed.shards.values() {
+            prop_assert!(at_home.contains(&shard.replicas[0]), "{shard:?}");
+            let held = shard.replicas.iter().filter(|node| at_home.contains(node)).count();
+            prop_assert!(!is_two || held * 2 > shard.replicas.len() || held == at_home.len(), "{shard:?}");
+            prop_assert!(!is_two || shard.replicas.len() < 3 || held < shard.replicas.len(), "{shard:?}");
+        }
+        let (_, fair) = bounds(placed.shards.len(), at_home.len());
+        prop_assert!(leads(&placed, &at_home).values().all(|count| *count <= fair * 2), "{:?}", placed.shards);
     }
 
     /// With the same number of workers in every zone, zones do not widen the bounds.
@@ -282,6 +334,17 @@ proptest! {
         for (start, shard) in moved.shards.iter().filter(|(_, shard)| !shard.initialized) {
             prop_assert_eq!(shard, &placed.shards[start]);
         }
+    }
+}
+
+#[test]
+fn five_copies_in_three_zones_survive_the_loss_of_each() {
+    let map = cluster(16, 5, &[0, 0, 0, 0, 0, 1, 1, 2, 2].map(Some));
+    for shard in place(&map, &all(&map)).shards.values() {
+        let held = |zone| {
+            shard.replicas.iter().filter(|node| map.workers[node].zone.as_deref() == Some(zone)).count()
+        };
+        assert_eq!(["z0", "z1", "z2"].map(held).into_iter().max(), Some(2), "{shard:?}");
     }
 }
 

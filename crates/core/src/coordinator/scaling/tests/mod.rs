@@ -44,6 +44,9 @@ struct Cluster {
     joined: u8,
     bytes: u64,
     filled: KeyRange,
+    /// The zones that the workers join in turn; none if it is empty.
+    zones: &'static [&'static str],
+    home: Vec<String>,
 }
 
 impl Cluster {
@@ -53,8 +56,18 @@ impl Cluster {
 
     fn with(settings: Settings, workers: u8, bytes: u64) -> Self {
         let (state, records, observed, rest) = Default::default();
-        let mut cluster =
-            Self { state, records, observed, rest, now_ms: 0, joined: 0, bytes, filled: KeyRange::FULL };
+        let mut cluster = Self {
+            state,
+            records,
+            observed,
+            rest,
+            now_ms: 0,
+            joined: 0,
+            bytes,
+            filled: KeyRange::FULL,
+            zones: &[],
+            home: Vec::new(),
+        };
         let (id, coordinators) = (sample::CLUSTER_ID, sample::coordinators());
         cluster.commit(Command::Bootstrap { cluster: id, settings, coordinators, restore: false });
         cluster.observed.first_worker_waited_ms = plan::INITIAL_PLACEMENT_GRACE_MS;
@@ -100,7 +113,7 @@ impl Cluster {
                 id,
                 store,
                 addr,
-                zone: None,
+                zone: self.zones.iter().cycle().nth(self.joined.into()).map(|zone| (*zone).to_owned()),
                 node: None,
                 replace: None,
                 incarnation,
@@ -164,8 +177,9 @@ impl Cluster {
             });
             self.observed.shards = reports.collect();
             let epoch = self.map().epoch;
-            for step in plan::next_steps(
+            for step in plan::next_steps_at_home(
                 self.map(),
+                &self.home,
                 &plan::Policy::default(),
                 &self.observed,
                 &self.rest.heats,

@@ -107,3 +107,17 @@ fn an_operators_merge_stops_no_split_for_load() {
     cluster.serve(&load, ROUNDS);
     assert!(cluster.busiest(&load) < load.len() / 2);
 }
+
+#[test]
+fn hot_shards_spread_over_the_workers_of_the_home_only() {
+    let (mut cluster, requests) = (cluster(0), requests(|request| format!("hot/{request}")));
+    (cluster.zones, cluster.home) = (&["east", "west", "far"], vec!["west".to_owned()]);
+    cluster.join(6);
+    cluster.place();
+    cluster.serve(&requests, ROUNDS);
+    for shard in cluster.map().shards.values() {
+        assert!(cluster.map().is_spread(shard), "{shard:?}");
+        assert_eq!(cluster.map().workers[&shard.replicas[0]].zone.as_deref(), Some("west"));
+    }
+    assert!(cluster.busiest(&requests) < requests.len() * 3 / 4);
+}

@@ -1,5 +1,7 @@
 //! Verdicts, and batches. `tests/it/members/plans.rs` compares forecasts with real clusters.
 
+mod zones;
+
 use quoring_api::{
     command::Timestamp,
     error::Error,
