@@ -21,7 +21,7 @@ use rand::RngExt as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    diagnosis::{survey::REPORT_CALL_TIMEOUT, words},
+    diagnosis::{survey::report_call_time, words},
     peer::Peer,
     router::Router,
     rpc::monitoring::ListEvents,
@@ -110,7 +110,7 @@ pub(crate) async fn list(router: &Router, request: &ListEvents) -> Events {
     if nodes.iter().all(|(node, _)| *node != router.me()) {
         nodes.push((router.me(), "this node".to_owned()));
     }
-    let deadline = Instant::now() + REPORT_CALL_TIMEOUT;
+    let deadline = Instant::now() + report_call_time(router);
     let ask = async |node| timeout_at(deadline, router.call_node(&Peer::Node(node), request, deadline)).await;
     let answers = join_all(nodes.iter().map(|(node, _)| *node).map(&ask).collect::<Vec<_>>()).await;
     let mut all = Events::default();

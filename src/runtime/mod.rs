@@ -6,6 +6,7 @@
 pub(crate) mod build;
 pub mod clock;
 pub(crate) mod deadline;
+pub(crate) mod distance;
 pub(crate) mod durable;
 pub(crate) mod etcd_file;
 pub(crate) mod json_line;

@@ -11,11 +11,15 @@ use quoring_client::{Client, Operation};
 use quoring_core::coordinator::operations::preview::{ChangePlan, Move, Verdict, WorkerChange};
 use serde_json::Value;
 
-use crate::cli::{
-    data::{Connection, block_on},
-    exit::{Failure, print_line, write_out},
-    show::or_dash,
-    table,
+use crate::{
+    cli::{
+        data::{Connection, block_on},
+        exit::{Failure, print_line, write_out},
+        show::or_dash,
+        table,
+    },
+    cluster::rpc::merge::MERGE_ROUND_TRIPS,
+    runtime::distance::round_trips,
 };
 
 /// The most plans that one command makes while the map keeps changing.
@@ -66,8 +70,11 @@ impl Review {
     /// Plans the operations, which are the body of `POST /plan`. Returns whether they were applied.
     pub(in crate::cli) fn run(&self, connection: &Connection, operations: &Value) -> Result<bool, Failure> {
         let plan = || block_on(async { Ok(connection.client()?.plan(operations).await?) });
+        // A merge between distant nodes answers later than any other request.
+        let longer = round_trips(operations.get("merge").map_or(0, |_| MERGE_ROUND_TRIPS));
         let apply = |ChangePlan { id, etag, .. }: ChangePlan| match block_on(async {
-            let (client, id) = (connection.client()?, id.unwrap_or_default());
+            let client = connection.client()?.with_timeout(connection.timeout + longer);
+            let id = id.unwrap_or_default();
             Ok(super::preparation::wait(async || client.apply_when_prepared(&id, &etag).await).await)
         })? {
             Err(error) if error.is_precondition_failed() => Ok(None),

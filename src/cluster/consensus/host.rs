@@ -45,6 +45,7 @@ use crate::{
     cluster::peer::Links,
     runtime::{
         clock::Clock,
+        distance::LONGEST_ROUND_TRIP,
         tasks::{spawn, spawn_blocking},
     },
 };
@@ -57,7 +58,7 @@ const MAX_DISK_READS: usize = 16;
 const VOTE_TIMEOUT_MS: u64 = 2_000;
 
 /// Timeout of the append that a new leader sends to a replica that is not following it yet, milliseconds.
-const FIRST_APPEND_TIMEOUT_MS: u64 = 200;
+const FIRST_APPEND_TIMEOUT_MS: u64 = 200 + LONGEST_ROUND_TRIP.as_millis() as u64;
 
 /// openraft's lease, milliseconds: effectively infinite. With a shorter one, openraft would reject the writes
 /// of a leader that has sent nothing for that long, even if it is only idle. [`super::election`] decides when

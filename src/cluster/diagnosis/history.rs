@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
-use super::{latest::Latest, survey::REPORT_CALL_TIMEOUT};
+use super::{latest::Latest, survey::report_call_time};
 use crate::{
     cluster::{
         peer::Peer,
@@ -64,7 +64,7 @@ impl Historian {
 async fn collect(router: Router) -> History {
     let mut nodes = router.map().map(|map| map.members()).unwrap_or_default();
     nodes.entry(router.me()).or_default();
-    let deadline = Instant::now() + REPORT_CALL_TIMEOUT;
+    let deadline = Instant::now() + report_call_time(&router);
     let ask =
         async |node| timeout_at(deadline, router.call_node(&Peer::Node(node), &ReadHistory, deadline)).await;
     let answers = join_all(nodes.keys().copied().map(&ask)).await;

@@ -20,10 +20,10 @@ use crate::{
             monitoring::{ReadReport, Report},
         },
     },
-    runtime::authenticator::Authenticator,
+    runtime::{authenticator::Authenticator, distance::CONNECTION_ROUND_TRIPS},
 };
 
-/// Time for a node to answer.
+/// Time for a node to answer, beside the round trips of a new connection.
 pub(crate) const REPORT_CALL_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// A node that has let that time pass gets only a short one, until its next full trial is due. A node that
@@ -33,6 +33,11 @@ const FULL_TRIAL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// With fewer coordinators than this, a remedy proposes further ones.
 const SAFE_COORDINATORS: usize = 3;
+
+/// Returns the time for a node to answer. This node may have to connect to it first.
+pub(crate) fn report_call_time(router: &Router) -> Duration {
+    REPORT_CALL_TIMEOUT + router.clock().distance() * CONNECTION_ROUND_TRIPS
+}
 
 /// Diagnoses the cluster from this node.
 pub(crate) struct Surveyor {
@@ -47,7 +52,7 @@ impl Surveyor {
         Self { router, latest: Latest::default(), silent: Arc::default() }
     }
 
-    /// Returns the present diagnosis, within [`REPORT_CALL_TIMEOUT`].
+    /// Returns the present diagnosis, within [`report_call_time`].
     pub(crate) async fn diagnose(&self, authenticator: &Authenticator) -> Result<Arc<Diagnosis>, Error> {
         self.latest
             .get(&self.router, || survey(self.router.clone(), self.silent.clone(), Tokens::of(authenticator)))
@@ -63,9 +68,10 @@ async fn survey(router: Router, silent: Arc<Mutex<BTreeMap<NodeId, Instant>>>, t
     nodes.entry(me).or_default();
     silent.lock().retain(|_, since| began < *since + FULL_TRIAL_INTERVAL);
     let needs_coordinators = map.as_ref().is_some_and(|map| map.coordinators.len() < SAFE_COORDINATORS);
+    let (short, full) = (SILENT_NODE_TIMEOUT + router.clock().distance(), report_call_time(&router));
     let ask_in_time = async |node: NodeId| {
-        let time = if silent.lock().contains_key(&node) { SILENT_NODE_TIMEOUT } else { REPORT_CALL_TIMEOUT };
-        let deadline = began + 2 * REPORT_CALL_TIMEOUT;
+        let time = if silent.lock().contains_key(&node) { short } else { full };
+        let deadline = began + 2 * full;
         let role = async { needs_coordinators && is_only_worker(&router, node, deadline).await };
         let (mut answer, role, fitness) = join3(
             timeout_at(began + time, ask(&router, node, deadline)),

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use quoring_api::command::{MAX_BATCH_BYTES, MAX_READ_BYTES};
 
+use crate::runtime::distance::{CONNECTION_ROUND_TRIPS, FIRST_CALL_TIMEOUT, round_trips};
+
 /// The longest frame, bytes: the most that one answer may read (64 MiB), with room for the rest of it.
 pub(super) const MAX_FRAME_BYTES: usize = 96 << 20;
 
@@ -31,14 +33,17 @@ const _: () = assert!(MAX_FRAME_BYTES <= MAX_QUEUED_BYTES && MAX_QUEUED_BYTES < 
 /// Timeout for opening a connection. Packets that are lost are sent again by the next attempt.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The longest that a caller waits for a connection. Most connections that succeed at all take less; on a
-/// slow link the connection is ready for a later call.
+/// The longest that a caller waits for a connection, beside its round trips. Most connections that succeed at
+/// all take less; on a slow link the connection is ready for a later call.
 pub(super) const MAX_CONNECT_WAIT: Duration = Duration::from_millis(1_100);
 
-/// Timeout for the handshake: three round trips, or five with a secret, on a link that others have filled.
-pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for the handshake: its round trips, and the search for a clone or a link that others have filled.
+pub(super) const HANDSHAKE_TIMEOUT: Duration =
+    round_trips(CONNECTION_ROUND_TRIPS).saturating_add(Duration::from_secs(2));
 
 // A caller learns why a node cannot be reached, and a slow handshake goes on for later callers.
+const _: () = assert!(round_trips(1).as_millis() < CONNECT_TIMEOUT.as_millis());
+const _: () = assert!(FIRST_CALL_TIMEOUT.as_millis() < HANDSHAKE_TIMEOUT.as_millis());
 const _: () = assert!(CONNECT_TIMEOUT.as_millis() < MAX_CONNECT_WAIT.as_millis());
 const _: () = assert!(MAX_CONNECT_WAIT.as_millis() < HANDSHAKE_TIMEOUT.as_millis());
 
@@ -57,6 +62,10 @@ pub(super) const CLOSE_AFTER: Duration = Duration::from_secs(3);
 /// The same limit while the peer answers on other connections. On a full link packets are lost, and sent
 /// again after seconds.
 pub(super) const CLOSE_ALONE_AFTER: Duration = Duration::from_secs(15);
+
+// The ping of the first check returns in time from the most distant peer.
+const _: () =
+    assert!(KEEPALIVE_INTERVAL.as_millis() + round_trips(1).as_millis() < UNRESPONSIVE_AFTER.as_millis());
 
 // Calls go elsewhere before the connection is closed, and one bad connection is given the most time.
 const _: () = assert!(KEEPALIVE_INTERVAL.as_millis() < UNRESPONSIVE_AFTER.as_millis());

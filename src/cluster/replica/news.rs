@@ -97,7 +97,7 @@ pub(crate) async fn await_news(
         asked.iter_mut().for_each(|asked| drop(asked.take_if(|asked| is_stopping || !asked.serves())));
         // This comes before any news, or steady news would put the proof off for ever.
         if Instant::now() >= until {
-            let deadline = Instant::now() + CONFIRM_TIMEOUT;
+            let deadline = Instant::now() + CONFIRM_TIMEOUT + host.clock().distance();
             asked =
                 join_all(asked.into_iter().map(|asked| async move { asked?.confirm(deadline).await })).await;
             break true;

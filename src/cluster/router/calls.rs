@@ -23,7 +23,7 @@ const MAX_BACKOFF: Duration = Duration::from_millis(100);
 
 /// How much longer than the request's deadline a caller waits for the reply: the node that serves it knows
 /// the outcome better.
-pub(super) const REPLY_GRACE: Duration = Duration::from_millis(250);
+const REPLY_GRACE: Duration = Duration::from_millis(250);
 
 /// The pauses between the attempts of one request.
 pub(super) struct Backoff(Duration);
@@ -42,6 +42,12 @@ impl Backoff {
 }
 
 impl Router {
+    /// Returns until when a caller waits for a reply. A call carries the time that is left, so the callee's
+    /// deadline is later by the way there, and its reply by the way back.
+    pub(super) fn reply_deadline(&self, deadline: Instant) -> Instant {
+        deadline + REPLY_GRACE + self.clock().distance()
+    }
+
     /// Calls one node, whether it leads or not.
     pub async fn call_node<R: Rpc>(
         &self,
@@ -65,7 +71,7 @@ impl Router {
             return self.0.local_service.handle(call, deadline).await;
         }
         let body = call.body(deadline);
-        let reply = self.0.links.call(peer, class, call.method, body, deadline + REPLY_GRACE).await;
+        let reply = self.0.links.call(peer, class, call.method, body, self.reply_deadline(deadline)).await;
         decode_result(reply.map_err(call_error)?)
     }
 
@@ -101,7 +107,7 @@ impl Router {
     ) -> Result<R::Reply, Error> {
         let peer = Peer::Addr(addr);
         if let Err(CallError::Refused(why)) =
-            self.0.links.connection(&peer, ConnectionClass::Main, deadline).await
+            self.0.links.await_connection(&peer, ConnectionClass::Main, deadline).await
         {
             return Err(Error::Refused(why));
         }

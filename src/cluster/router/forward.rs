@@ -18,10 +18,7 @@ use quoring_api::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::{
-    calls::{REPLY_GRACE, call_error},
-    state::Router,
-};
+use super::{calls::call_error, state::Router};
 use crate::{
     cluster::{
         peer::{CallError, ConnectionClass, Peer},
@@ -108,7 +105,7 @@ impl Router {
             RequestKind::Query | RequestKind::Wait => QUERY,
             RequestKind::News => AwaitNews::METHOD,
         };
-        let (now, last) = (Instant::now(), deadline + REPLY_GRACE);
+        let (now, last) = (Instant::now(), self.reply_deadline(deadline));
         let (peer, soon) = (Peer::Node(node), last.min(now + CONNECT_TIMEOUT));
         let conn = self.0.links.connection(&peer, ConnectionClass::Main, soon).await.map_err(call_error)?;
         if conn.is_unresponsive() {
@@ -180,7 +177,7 @@ impl Router {
             for replica in replicas.into_iter().filter(|replica| *replica != silent) {
                 // Only a leader answers this call, after it has confirmed its leadership.
                 let call = NeedsReplica { group, node: replica, epoch: Epoch::default() };
-                let deadline = Instant::now() + LEADER_CHECK_TIMEOUT;
+                let deadline = Instant::now() + LEADER_CHECK_TIMEOUT + router.clock().distance();
                 if router.call_node(&Peer::Node(replica), &call, deadline).await.is_ok() {
                     router.set_leader_hint(group, Some(replica));
                 }

@@ -36,7 +36,7 @@ impl Router {
     /// that answered in time has one, and other shards did not answer. If a shard's leader does not answer
     /// soon, any replica may, and that one may lack the newest writes.
     pub async fn table_exists(&self, table: &str, deadline: Instant) -> Result<bool, Error> {
-        let deadline = deadline.min(Instant::now() + LOOKUP_TIMEOUT);
+        let deadline = deadline.min(Instant::now() + LOOKUP_TIMEOUT + 3 * self.clock().distance());
         loop {
             let map = self.require_map()?;
             let shards: Vec<_> = map.arcs().map(|(key_range, shard)| (shard.group, key_range)).collect();
@@ -72,7 +72,7 @@ impl Router {
         }
         let query = HasTable { table: table.to_owned() };
         if !unresponsive.contains(Callee::Leader(group)) {
-            let soon = deadline.min(Instant::now() + LEADER_TIMEOUT);
+            let soon = deadline.min(Instant::now() + LEADER_TIMEOUT + 2 * self.clock().distance());
             let target = Target::Shard(group, key_range);
             let lookup = self.ask(target, query.clone(), Consistency::Linearizable, soon);
             match timeout_at(soon, lookup).await.unwrap_or_else(|_| Err(lookup_timed_out())) {

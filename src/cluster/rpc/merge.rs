@@ -13,6 +13,10 @@ use super::{
     coordinator::{Effect, LeaderRpc, leader_calls},
 };
 
+/// The round trips for which a merge gets time beyond `request_timeout`. It checks and compares its sources,
+/// elects a leader of the target, and commits step after step. Most of that precedes the freeze.
+pub(crate) const MERGE_ROUND_TRIPS: u32 = 20;
+
 calls! {
     150 MergeShards => Merged;
     151 WeighSource => u64;

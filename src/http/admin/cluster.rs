@@ -182,7 +182,7 @@ pub(crate) async fn merge(mut call: Call) -> Result<Response, Problem> {
     if call.is_dry_run {
         return plans::of_operation(&call, Operation::Merge(operation.group)).await;
     }
-    response::json(&call.backend().coordinate(operation, call.deadline).await?)
+    response::json(&call.backend().coordinate(operation, plans::merge_deadline(&call)).await?)
 }
 
 /// `POST /cluster/shards/{id}/time`.

@@ -16,7 +16,8 @@ pub(super) async fn progress(call: &Call) -> Vec<ShardIndex> {
     if call.require_version(ClusterVersion::TRANSACTIONS).is_err() {
         return Vec::new();
     }
-    let deadline = call.deadline.min(Instant::now() + INDEXES_TIMEOUT);
+    let deadline =
+        call.deadline.min(Instant::now() + INDEXES_TIMEOUT + 3 * call.backend().clock().distance());
     let shards = call.backend().coordinate(GetIndexes, deadline).await.unwrap_or_else(|error| {
         tracing::debug!(%error, "get the progress of the name indexes");
         Vec::new()

@@ -74,7 +74,8 @@ async fn all(call: &Call) -> Result<Keyspaces, Problem> {
     let shards: Vec<_> =
         call.backend().require_map()?.arcs().map(|(arc, shard)| (shard.group, arc)).collect();
     let asked = stream::iter(shards).map(|shard| async move {
-        let deadline = deadline.min(Instant::now() + KEYSPACE_LIST_TIMEOUT);
+        // Each of the three reads takes two round trips.
+        let deadline = deadline.min(Instant::now() + KEYSPACE_LIST_TIMEOUT + 6 * router.clock().distance());
         let read = async {
             let statuses = router.keyspaces_of(shard, Consistency::Linearizable, deadline).await?;
             let mut options = Options::default();

@@ -56,7 +56,7 @@ fn series(ShardLoad { id, samples, .. }: &ShardLoad) -> Series {
 
 /// Adds the present load to the status, which is also of use without it.
 pub(super) async fn add_to(cluster: &mut Cluster, call: &Call) {
-    let deadline = call.deadline.min(Instant::now() + LOAD_TIMEOUT);
+    let deadline = call.deadline.min(Instant::now() + LOAD_TIMEOUT + call.backend().clock().distance());
     match call.backend().coordinate(GetLoad { shards: cluster.shards.len(), samples: 1 }, deadline).await {
         Ok(load) => load.add_to(cluster),
         Err(error) => tracing::debug!(%error, "get the load of the shards"),

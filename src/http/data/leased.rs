@@ -52,7 +52,8 @@ pub(super) async fn reveal(
         .collect();
     let mut ends: BTreeMap<_, Option<Timestamp>> = owners.iter().map(|(id, _)| (id.clone(), None)).collect();
     if let Some(consistency) = consistency.filter(|_| !ends.is_empty()) {
-        let (backend, deadline) = (backend.without_session(), Instant::now() + LEASE_LOOKUP_TIMEOUT);
+        let deadline = Instant::now() + LEASE_LOOKUP_TIMEOUT + 2 * backend.clock().distance();
+        let backend = backend.without_session();
         let read = leases::ends(&backend, ends.keys().cloned().collect(), consistency, deadline).boxed();
         ends.extend(trace::opaque(Phase::Lookup, read).await.into_iter().map(|(id, end)| (id, Some(end))));
     }

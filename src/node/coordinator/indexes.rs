@@ -24,7 +24,7 @@ pub(super) async fn survey(coordinator: &Coordinator) -> Vec<(GroupId, Progress)
         (shards, leaders)
     });
     let (shards, leaders) = known.unwrap_or_default();
-    let deadline = Instant::now() + READ_INDEXES_TIMEOUT;
+    let deadline = Instant::now() + READ_INDEXES_TIMEOUT + coordinator.node.host.clock().distance();
     let ask = |leader| async move {
         let (router, peer) = (&coordinator.node.router, Peer::Node(leader));
         timeout_at(deadline, router.call_node(&peer, &ReadIndexes, deadline)).await.ok()?.ok()

@@ -2,8 +2,6 @@
 //! address, the leader calls it back at the address that it advertises, because all nodes will connect to it
 //! there.
 
-use std::time::Duration;
-
 use quoring_api::{error::Error, ids::StoreId};
 use quoring_core::{
     config::WithOptions,
@@ -27,10 +25,8 @@ use crate::{
         },
     },
     node::{identity, state::Node},
+    runtime::distance::{FIRST_CALL_TIMEOUT, LONGEST_ROUND_TRIP},
 };
-
-/// Time limit for calling a worker back.
-const ADDRESS_CHECK_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Makes a worker a member, or renews its membership.
 pub(super) async fn join(
@@ -110,7 +106,15 @@ async fn check_advertised_address(
     store: StoreId,
     deadline: Instant,
 ) -> Result<i64, Error> {
-    let deadline = deadline.min(Instant::now() + ADDRESS_CHECK_TIMEOUT);
+    let deadline = deadline.min(Instant::now() + FIRST_CALL_TIMEOUT);
+    // An address that accepts no connection fails sooner, and with another error.
+    let slow = || {
+        Error::Refused(format!(
+            "this worker's address, {addr}, answers the coordinators too slowly; check its load and the \
+             network, whose round trip may take at most {} ms",
+            LONGEST_ROUND_TRIP.as_millis()
+        ))
+    };
     let unreachable = |why: String| {
         let whose =
             address_owner(node, |_, at| at == addr).map(|name| format!(", which is the address of {name}"));
@@ -139,6 +143,7 @@ async fn check_advertised_address(
     let conn = match node.links.dial(addr, ConnectionClass::Main, deadline).await {
         Ok(conn) => conn,
         Err(CallError::Refused(why)) => return Err(Error::Refused(why)),
+        Err(CallError::Timeout) => return Err(slow()),
         Err(error) => return Err(unreachable(error.to_string())),
     };
     let there = conn.peer().store;
@@ -155,10 +160,13 @@ async fn check_advertised_address(
         Err(error) => Err(error),
     };
     conn.close();
-    let answer = answer.map_err(|error| unreachable(error.to_string()))?;
+    let answer = answer.map_err(|error| match error {
+        CallError::Timeout => slow(),
+        _ => unreachable(error.to_string()),
+    })?;
     let reading = rpc::decode_reply::<ReadClock>(&rpc::decode_result(answer)?)?;
     let ahead_ms = node.host.clock().ahead_of(reading.wall, sent_ms);
-    ahead_ms.map(i64::saturating_neg).ok_or_else(|| unreachable("it responds too slowly".into()))
+    ahead_ms.map(i64::saturating_neg).ok_or_else(slow)
 }
 
 /// Describes the member whose store or address in the map matches.

@@ -118,7 +118,9 @@ pub(super) async fn hand_over(
         };
         observed.shards.iter().filter_map(successor).collect()
     };
-    let (router, deadline) = (&coordinator.node.router, within(HAND_OVER_TIMEOUT, deadline));
+    let router = &coordinator.node.router;
+    // The order, the question to the successor, and its election take round trips.
+    let deadline = within(HAND_OVER_TIMEOUT + 4 * router.clock().distance(), deadline);
     let transfer = async |(group, to)| {
         if let Err(error) = router.call_worker(worker, &TransferLeadership { group, to }, deadline).await {
             tracing::debug!(%group, %to, %error, "transfer the leadership of a worker to be removed");

@@ -57,7 +57,7 @@ use crate::{
         state::{MEMBERSHIP_STEP_TIMEOUT, Node, RECONCILE_INTERVAL},
         worker::wipe::wipe_replica,
     },
-    runtime::throttle::Throttle,
+    runtime::{distance::FIRST_CALL_TIMEOUT, throttle::Throttle},
 };
 
 /// Timeout for handing the leadership to a member that stays.
@@ -67,9 +67,9 @@ const COORDINATOR_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Time limit for the answer of a coordinator to be added. Without one the addition is refused for good.
-const NEWCOMER_TIMEOUT: Duration = Duration::from_secs(2);
+const NEWCOMER_TIMEOUT: Duration = FIRST_CALL_TIMEOUT;
 
-/// Time limit for checking a coordinator's address, and for recording it.
+/// Time limit for asking a coordinator for its address, and for recording it.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often a coordinator that does not lead asks whether it is still a member.
@@ -375,7 +375,7 @@ async fn reconcile_members(
 async fn check_membership(coordinator: &Coordinator) {
     let node = &coordinator.node;
     let Some(number) = node.id() else { return };
-    let deadline = Instant::now() + ANSWER_TIMEOUT;
+    let deadline = Instant::now() + ANSWER_TIMEOUT + 2 * node.host.clock().distance();
     match node.router.coordinate(GetStanding { node: number }, deadline).await {
         Ok(Standing::Worker) => {
             wipe_replica(node, number, GroupId::COORDINATOR).await;
@@ -448,7 +448,7 @@ async fn update_address(
         return Ok(());
     }
     // All nodes will connect to this address, so check it first.
-    let conn = node.links.dial(&addr, ConnectionClass::Main, deadline).await;
+    let conn = node.links.dial(&addr, ConnectionClass::Main, Instant::now() + FIRST_CALL_TIMEOUT).await;
     let conn = conn.map_err(|error| {
         Error::Refused(format!("it advertises {addr}, but does not respond there: {error}"))
     })?;

@@ -28,7 +28,10 @@ use super::{
 };
 use crate::cluster::{
     replica::CoordinatorReplica,
-    rpc::{merge::MergeShards, shard::MeasureShard},
+    rpc::{
+        merge::{MERGE_ROUND_TRIPS, MergeShards},
+        shard::MeasureShard,
+    },
 };
 
 /// Interval between rounds while the map stays the same.
@@ -159,6 +162,7 @@ async fn take(
         Step::Merge { group } => {
             // As for an operator's merge, the copy ends in time for the requests that wait for it.
             let limit = Duration::from_millis(coordinator.with_map(|map| map.settings.request_timeout_ms)?);
+            let limit = limit + coordinator.node.host.clock().distance() * MERGE_ROUND_TRIPS;
             confirm_small(coordinator, coordinators, group).await?;
             let request = MergeShards { group, epoch: Some(epoch) };
             merges::merge_automatically(coordinator, coordinators, request, Instant::now() + limit)

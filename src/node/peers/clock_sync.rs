@@ -63,6 +63,7 @@ pub(in crate::node) async fn run(node: Arc<Node>) {
             poll(&node, peer, &polls, &news);
         }
         let is_off = node.host.clock().tick(node.id(), &voters);
+        node.links.set_distance(node.host.clock().distance());
         let now = Instant::now();
         // A node that was paused has asked nobody meanwhile.
         if now - std::mem::replace(&mut ticked, now) >= UNCONFIRMED_TIMEOUT {

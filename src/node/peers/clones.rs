@@ -35,6 +35,7 @@ use crate::{
         },
     },
     node::{identity, state::Node},
+    runtime::distance::FIRST_CALL_TIMEOUT,
 };
 
 /// Time limit for the original's answer to a peer.
@@ -81,7 +82,8 @@ pub(in crate::node) async fn is_clone(node: &Node, new: FindOriginal) -> bool {
         // One address may lead to two machines, from different places.
         Either::Left((Found::Itself, _)) => {
             let new = FindOriginal { is_at_home: true, ..new };
-            node.links.has_met(new.store) && ask_witnesses(node, new, RESTART_WITNESS_TIMEOUT).await
+            let within = RESTART_WITNESS_TIMEOUT + node.host.clock().distance();
+            node.links.has_met(new.store) && ask_witnesses(node, new, within).await
         }
         Either::Right((false, here)) => here.await == Found::Original,
     }
@@ -169,7 +171,7 @@ pub(in crate::node) async fn check_former_address(node: &Node) {
     let (me, until) = (node.links.identity(), Instant::now() + VACANCY_TIME);
     let is_original = |there: Identity| there.store == me.store && there.incarnation.id != me.incarnation.id;
     loop {
-        let within = if node.links.is_held() { VACANCY_TIME } else { ORIGINAL_TIMEOUT };
+        let within = if node.links.is_held() { FIRST_CALL_TIMEOUT } else { ORIGINAL_TIMEOUT };
         if node.links.probe(&former, &former, within).await.is_some_and(is_original) {
             node.links.fence(Links::CLONE);
             break;

@@ -25,13 +25,14 @@ use crate::{
         rpc::node::{Introduce, Introduction},
     },
     node::{identity, not_ready::NotReady, roles::Roles, state::Node},
+    runtime::distance::FIRST_CALL_TIMEOUT,
 };
 
 /// Addresses of the name that one survey asks; of more, it takes a random sample.
 const MAX_DNS_ADDRESSES: usize = 256;
 
 /// Time limit for the answers to one survey.
-const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(2);
+const INTRODUCTION_TIMEOUT: Duration = FIRST_CALL_TIMEOUT;
 
 /// Interval between surveys of a node that has no cluster yet.
 const DNS_RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -14,13 +14,14 @@ use super::dns;
 use crate::{
     cluster::peer::{ConnectionClass, Peer},
     node::{not_ready::NotReady, roles::Roles},
+    runtime::distance::FIRST_CALL_TIMEOUT,
 };
 
 /// Interval between checks.
 const FOREIGN_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Time limit for the answer at an address.
-const FOREIGN_PROBE_TIMEOUT: Duration = Duration::from_millis(900);
+const FOREIGN_PROBE_TIMEOUT: Duration = FIRST_CALL_TIMEOUT;
 
 /// The check, with what it remembers.
 #[derive(Default)]

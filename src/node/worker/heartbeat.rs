@@ -19,7 +19,7 @@ use crate::{
     cluster::{
         replica::ShardReplica,
         rpc::{
-            coordinator::{Join, JoinReply},
+            coordinator::{GetCoordinators, Join, JoinReply},
             heartbeat::{ClockOffset, Heartbeat, HeartbeatAck, LeaderReport, ReplicaReport},
         },
     },
@@ -29,10 +29,15 @@ use crate::{
         not_ready::NotReady,
         state::{Node, UNFIT_TRANSFER_TIMEOUT},
     },
+    runtime::distance::{FIRST_CALL_TIMEOUT, round_trips},
 };
 
 /// Time limit for one attempt to reach the coordinators' leader.
 const COORDINATOR_CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time limit for a join at a new address. The leader calls the worker back, between a read barrier and a
+/// commit. The router gives the first coordinator only half of the time.
+const FIRST_JOIN_TIMEOUT: Duration = FIRST_CALL_TIMEOUT.saturating_add(round_trips(3)).saturating_mul(2);
 
 /// Interval between attempts to join, plus up to the same again at random.
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -106,8 +111,16 @@ async fn join(worker: &Worker) -> Result<(), Error> {
         node: node.id().filter(|_| node.has_joined()),
         incarnation: node.links.identity().incarnation,
     };
-    let reply =
-        node.router.coordinate(WithOptions::bare(call), Instant::now() + COORDINATOR_CALL_TIMEOUT).await?;
+    let is_listed = node.router.map().is_some_and(|map| {
+        map.workers.values().any(|known| known.store == call.store && known.addr == call.addr)
+    });
+    let mut limit = COORDINATOR_CALL_TIMEOUT + 2 * node.host.clock().distance();
+    if !is_listed {
+        // The long limit begins once the leader is found, so that a wrong seed is reported soon.
+        node.router.coordinate(GetCoordinators, Instant::now() + limit).await?;
+        limit = FIRST_JOIN_TIMEOUT;
+    }
+    let reply = node.router.coordinate(WithOptions::bare(call), Instant::now() + limit).await?;
     match reply.value {
         JoinReply::Joined { node: number, map } => {
             become_member(worker, Member { node: number, cluster: Some(map.cluster) })

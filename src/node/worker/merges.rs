@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::{join_all, try_join};
+use futures_util::future::{join_all, try_join, try_join3};
 use quoring_api::{
     command::{MergeStep, Proposal, Reply, Timestamp},
     error::Error,
@@ -160,15 +160,26 @@ pub(in crate::node) async fn fill(
     if members.len() < replicas.len() {
         return Err(unavailable("its map lacks a worker"));
     }
-    target.initialize(members).await?;
     // Whatever can be waited for comes before the freeze.
-    until_replicated(node, &target, deadline).await?;
-    target.commit_time(deadline).await?;
-    commit(&target, merge::first_proposal(), deadline).await?;
-    if node.links.cluster_version() >= Some(ClusterVersion::TRANSACTIONS) {
-        // The index of an empty shard is complete at once, and the imports keep it so.
-        commit(&target, Proposal::BuildIndex, deadline).await?;
-    }
+    let connect = |source: Source| async move {
+        if node.id() != Some(source.leader) {
+            let leader = Peer::Node(source.leader);
+            node.links.connection(&leader, ConnectionClass::Bulk, deadline).await.map_err(unavailable)?;
+        }
+        Ok(())
+    };
+    let begin = async {
+        target.initialize(members).await?;
+        until_replicated(node, &target, deadline).await?;
+        target.commit_time(deadline).await?;
+        commit(&target, merge::first_proposal(), deadline).await?;
+        if node.links.cluster_version() >= Some(ClusterVersion::TRANSACTIONS) {
+            // The index of an empty shard is complete at once, and the imports keep it so.
+            commit(&target, Proposal::BuildIndex, deadline).await?;
+        }
+        Ok::<_, Error>(())
+    };
+    try_join3(begin, connect(lower), connect(upper)).await?;
 
     let began = Instant::now();
     let has_births = target.cluster_version() >= ClusterVersion::BIRTHS;

@@ -12,7 +12,7 @@ use std::{
         Arc,
         atomic::{AtomicI64, Ordering},
     },
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use parking_lot::Mutex;
@@ -21,6 +21,7 @@ use quoring_core::coordinator::clock_skew;
 use rustix::time::{ClockId, clock_gettime};
 
 use self::agreement::{Agreement, ClockSample, MAX_ROUND_TRIP_MS, Voters};
+use super::distance::Distance;
 
 /// Stands for a missing stamp.
 const NO_STAMP: i64 = i64::MIN;
@@ -89,6 +90,7 @@ pub struct Clock {
     /// A copy of the stamp of `agreement`, readable without its lock.
     stamp: AtomicI64,
     problem: Mutex<Option<String>>,
+    distance: Distance,
 }
 
 impl Clock {
@@ -100,7 +102,7 @@ impl Clock {
     /// Returns a clock that reads another source.
     pub fn of(source: Arc<dyn Source>) -> Arc<Self> {
         let (agreement, stamp, problem) = (Mutex::default(), AtomicI64::new(NO_STAMP), Mutex::default());
-        Arc::new(Self { source, agreement, stamp, problem })
+        Arc::new(Self { source, agreement, stamp, problem, distance: Distance::default() })
     }
 
     /// Returns the node's wall clock, right or wrong.
@@ -145,11 +147,17 @@ impl Clock {
     pub fn record_sample(&self, node: NodeId, sent_ms: u64, wall: Timestamp, stamp: Option<Timestamp>) {
         let at_ms = self.elapsed_ms();
         let round_trip_ms = at_ms.saturating_sub(sent_ms);
+        self.distance.record(node, at_ms, round_trip_ms);
         if round_trip_ms <= MAX_ROUND_TRIP_MS {
             let offset = |at: Timestamp| offset(at, sent_ms + round_trip_ms / 2);
             let told = ClockSample { at_ms, wall: offset(wall), stamp: stamp.map(offset) };
             self.agreement.lock().record_sample(node, told);
         }
+    }
+
+    /// Returns the time that a limit allows for each round trip between nodes; see [`Distance`].
+    pub(crate) fn distance(&self) -> Duration {
+        self.distance.get()
     }
 
     /// Returns how far this node's wall clock is ahead of another node's, in milliseconds. The other clock
@@ -166,6 +174,7 @@ impl Clock {
     /// this node's own wall clock is wrong.
     pub fn tick(&self, me: Option<NodeId>, groups: &[Voters]) -> bool {
         let now_ms = self.elapsed_ms();
+        self.distance.tick(now_ms);
         let wall = offset(self.wall(), now_ms);
         let (result, stamp) = {
             let mut agreement = self.agreement.lock();

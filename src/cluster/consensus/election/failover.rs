@@ -32,7 +32,7 @@ pub(crate) async fn run(group: Arc<Group>, dead_leader: NodeId) {
     }
     let vote = |group: &Group| group.metrics(|metrics| metrics.vote);
     let rank = group.voters().iter().filter(|id| **id != dead_leader && **id < group.me).count();
-    let stagger = FAILOVER_STAGGER * u32::try_from(rank).unwrap_or(u32::MAX);
+    let stagger = (FAILOVER_STAGGER + group.clock.distance()) * u32::try_from(rank).unwrap_or(u32::MAX);
     let deadline = Instant::now() + FAILOVER_TIMEOUT;
     group.signals.leader_down.set(dead_leader);
     let (mut wait, mut known) = (stagger, vote(&group));
@@ -67,7 +67,7 @@ pub(crate) async fn campaign_until_led(group: Arc<Group>) {
     for _ in 0..CAMPAIGN_ATTEMPTS {
         // Starts with a pre-vote: raising the term without a majority does not help.
         campaign(group.clone()).await;
-        match group.wait_for_leader(NodeId::default(), CAMPAIGN_PAUSE).await {
+        match group.wait_for_leader(NodeId::default(), CAMPAIGN_PAUSE + group.clock.distance()).await {
             Ok(true) | Err(Stopped) => break,
             Ok(false) => {}
         }

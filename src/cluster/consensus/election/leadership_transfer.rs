@@ -12,7 +12,9 @@ use std::{sync::atomic::Ordering, time::Duration};
 use quoring_api::{error::Error, ids::NodeId};
 use tokio::time::{Instant, sleep};
 
-use super::{TICK_INTERVAL, TRANSFER_CHECK_TIMEOUT, TRANSFER_DRAIN_TIMEOUT, TRANSFER_TIMEOUT};
+use super::{
+    TICK_INTERVAL, TRANSFER_APPLY_TIMEOUT, TRANSFER_CHECK_TIMEOUT, TRANSFER_DRAIN_TIMEOUT, TRANSFER_TIMEOUT,
+};
 use crate::cluster::{
     consensus::{
         group::{CAUGHT_UP_ENTRIES, Group},
@@ -21,6 +23,7 @@ use crate::cluster::{
     },
     peer::{ConnectionClass, Peer},
 };
+use crate::runtime::distance::LONGEST_ROUND_TRIP;
 
 impl Group {
     /// At the leader: transfers leadership to another voter, and returns once that leads. If the voter does
@@ -41,7 +44,9 @@ impl Group {
             return Err(Error::Refused(format!("the disk of node {to} is full")));
         }
         let vote = self.metrics(|metrics| metrics.vote);
+        let asked = Instant::now();
         self.check_transferee(to, vote).await?;
+        let round_trip = asked.elapsed().clamp(self.clock.distance(), LONGEST_ROUND_TRIP);
         let hold = self.proposer.drain(Instant::now() + drain_time).await;
         // From now on this replica takes no writes in this term, and no longer claims the group.
         self.transfer_term.store(status.term, Ordering::Relaxed);
@@ -49,7 +54,8 @@ impl Group {
         let transferred = self.raft.trigger().transfer_leader(to.0).await;
         drop(hold);
         transferred.map_err(|error| Error::Unavailable(error.to_string()))?;
-        if self.wait_for_transfer(status.term, Instant::now() + TRANSFER_TIMEOUT).await {
+        // The order and the successor's first append take one round trip, and its votes take another.
+        if self.wait_for_transfer(status.term, Instant::now() + TRANSFER_TIMEOUT + 2 * round_trip).await {
             return Ok(());
         }
         // On a disk that hangs, the abort never ends, and openraft never reports the successor.
@@ -106,7 +112,7 @@ impl Group {
         let committed = self.status().commit;
         let is_applied =
             |metrics: &Metrics| metrics.last_applied.as_ref().map_or(0, |id| id.index) >= committed;
-        let wait = self.raft.wait(Some(TRANSFER_CHECK_TIMEOUT));
+        let wait = self.raft.wait(Some(TRANSFER_APPLY_TIMEOUT));
         if wait.metrics(is_applied, "what is committed is applied").await.is_err() {
             return Err("it does not apply committed entries in time".into());
         }

@@ -32,9 +32,13 @@
 //! | FAILOVER_STAGGER       |   60 | between the first campaigns in a failover     |                      |
 //! | PRE_VOTE_PAUSE         |   30 | between pre-vote rounds in a failover         |                      |
 //! | CAMPAIGN_PAUSE         |   40 | between campaigns in a new shard              |                      |
-//! | TRANSFER_CHECK_TIMEOUT |  300 | for a transferee to say that it can lead      |                      |
+//! | TRANSFER_APPLY_TIMEOUT |  300 | for a transferee to apply what is committed   |                      |
+//! | TRANSFER_CHECK_TIMEOUT |  700 | for a transferee to say that it can lead      | apply + round trip   |
 //! | TRANSFER_DRAIN_TIMEOUT | 1000 | for the entries in flight before a transfer   |                      |
 //! | TRANSFER_TIMEOUT       |  400 | for a transferee to be elected                | ELECTION_DURATION    |
+//!
+//! FAILOVER_STAGGER, CAMPAIGN_PAUSE and TRANSFER_TIMEOUT grow with the distance between the nodes
+//! ([`crate::runtime::distance`]).
 
 mod campaign;
 mod detector;
@@ -46,6 +50,8 @@ pub(crate) mod ticker;
 mod votes;
 
 use std::time::Duration;
+
+use crate::runtime::distance::LONGEST_ROUND_TRIP;
 
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
 const STALL_THRESHOLD: Duration = Duration::from_millis(500);
@@ -98,12 +104,13 @@ const PRE_VOTE_PAUSE: Duration = Duration::from_millis(30);
 const CAMPAIGN_PAUSE: Duration = Duration::from_millis(40);
 
 /// Rules out a stalled replica, which does not respond in time.
-const TRANSFER_CHECK_TIMEOUT: Duration = Duration::from_millis(300);
+const TRANSFER_APPLY_TIMEOUT: Duration = Duration::from_millis(300);
+const TRANSFER_CHECK_TIMEOUT: Duration = TRANSFER_APPLY_TIMEOUT.saturating_add(LONGEST_ROUND_TRIP);
 
 /// Leaves time for a round of an overloaded leader.
 const TRANSFER_DRAIN_TIMEOUT: Duration = Duration::from_millis(1000);
 
-/// Is ample: an election takes some 10 ms.
+/// Is ample: an election takes some 10 ms, beside its round trips.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Returns whether `time` is at least as long as the others together.
@@ -134,7 +141,13 @@ const _: () = {
     assert!(covers(CAMPAIGN_STAGGER, &[ELECTION_DURATION]));
     assert!(covers(TRANSFER_TIMEOUT, &[ELECTION_DURATION]));
     // A candidate still waits when a voter has found that the leader is down.
-    assert!(covers(PRE_VOTE_TIMEOUT, &[CONFIRM_DOWN_TIMEOUT]));
+    assert!(covers(PRE_VOTE_TIMEOUT, &[CONFIRM_DOWN_TIMEOUT, LONGEST_ROUND_TRIP]));
+    // Only one heartbeat is in flight, so the most distant follower gets one per round trip.
+    let distant_heartbeat = LONGEST_ROUND_TRIP.saturating_add(TICK_INTERVAL);
+    assert!(covers(LEADER_ALIVE_WINDOW, &[distant_heartbeat, distant_heartbeat]));
+    // A distant candidate is elected, and its entries are committed, before anybody gives up on them.
+    assert!(covers(LEADERLESS_TIMEOUT, &[ELECTION_DURATION, LONGEST_ROUND_TRIP]));
+    assert!(covers(TRANSFER_DRAIN_TIMEOUT, &[LONGEST_ROUND_TRIP, LONGEST_ROUND_TRIP]));
     // No member takes part in a failover any more.
     assert!(covers(CORRUPT_HANDICAP, &[FAILOVER_TIMEOUT]));
     // When a failover gives up, the followers' timeouts are over.

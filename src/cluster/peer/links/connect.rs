@@ -123,7 +123,7 @@ impl Links {
     }
 
     /// Makes a separate connection to the node that listens at an address now, to find out which one it is.
-    /// The caller closes the connection.
+    /// The caller closes the connection. [`CallError::Timeout`] means that the handshake was still under way.
     pub async fn dial(
         self: &Arc<Self>,
         addr: &str,
@@ -137,7 +137,7 @@ impl Links {
             Err(_) if self.resolver.is_waiting(addr) => {
                 Err(CallError::NotSent(format!("DNS has not answered for {addr}")))
             }
-            Err(_) => Err(CallError::NotSent("no reply in time".into())),
+            Err(_) => Err(CallError::Timeout),
         }
     }
 

@@ -30,6 +30,7 @@ use super::{
     resolver::Resolver,
     rollback::{OwnDurableSeq, RollbackDetector},
 };
+use crate::runtime::distance::CONNECTION_ROUND_TRIPS;
 use crate::runtime::{tasks::spawn, throttle::Throttle};
 
 mod clones;
@@ -93,6 +94,8 @@ pub struct Links {
     /// See [`Links::set_held`].
     held: AtomicBool,
     refusals: Throttle,
+    /// See [`Links::set_distance`].
+    distance: Mutex<Duration>,
     /// The active cluster version; 0 while it is not known.
     cluster_version: AtomicU32,
     /// Set once this binary is known not to support its cluster's version.
@@ -160,6 +163,7 @@ impl Links {
             closed: AtomicBool::new(false),
             held: AtomicBool::new(false),
             refusals: Throttle::default(),
+            distance: Mutex::default(),
             cluster_version: AtomicU32::new(0),
             unsupported: watch::Sender::new(None),
             handler,
@@ -336,8 +340,27 @@ impl Links {
         self.connection(to, class, deadline).await?.call(method, body)
     }
 
+    /// Sets the time that callers wait for each round trip of a new connection.
+    pub(crate) fn set_distance(&self, distance: Duration) {
+        *self.distance.lock() = distance;
+    }
+
     /// Returns the connection to a node. Makes one if there is none.
     pub async fn connection(
+        self: &Arc<Self>,
+        to: &Peer,
+        class: ConnectionClass,
+        deadline: Instant,
+    ) -> Result<Arc<Conn>, CallError> {
+        if let Some(conn) = self.slot(to, class).alive() {
+            return Ok(conn);
+        }
+        let wait = MAX_CONNECT_WAIT + *self.distance.lock() * CONNECTION_ROUND_TRIPS;
+        Box::pin(self.await_connection(to, class, deadline.min(Instant::now() + wait))).await
+    }
+
+    /// Works as [`Links::connection`], but waits until the deadline. The peer's distance may be unknown.
+    pub(crate) async fn await_connection(
         self: &Arc<Self>,
         to: &Peer,
         class: ConnectionClass,
@@ -370,7 +393,7 @@ impl Links {
             let attempt = spawn(self.clone().attempt(to.clone(), class, failed));
             attempt.await.unwrap_or_else(|_| Err(CallError::NotSent("this node is stopping".into())))
         };
-        match timeout_at(deadline.min(Instant::now() + MAX_CONNECT_WAIT), Box::pin(connect)).await {
+        match timeout_at(deadline, connect).await {
             Ok(result) => result,
             Err(_) => Err(CallError::NotSent(self.why_late(to))),
         }

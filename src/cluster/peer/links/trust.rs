@@ -7,10 +7,11 @@ use quoring_api::ids::NodeId;
 use tokio::time::timeout;
 
 use super::{super::tcp, Links, Transport};
+use crate::runtime::distance::round_trips;
 use crate::runtime::tls::Tls;
 
-/// Time limit for one trial.
-const TRUST_TRIAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time limit for one trial, which takes the handshakes of TCP and TLS.
+const TRUST_TRIAL_TIMEOUT: Duration = round_trips(2).saturating_add(Duration::from_millis(600));
 
 impl Links {
     /// Returns whether this node talks to nodes and clients only with TLS.

@@ -54,7 +54,8 @@ pub async fn count(shards: &impl Shards, rows: &[RowSet]) -> Count {
 
 async fn count_shard(shards: &impl Shards, target: Target<'_>, rows: &[RowSet]) -> Count {
     let (mut count, mut next) = (Count::default(), Some(Vec::new()));
-    let (mut consistency, mut timeout) = (Consistency::Linearizable, COUNT_LEADER_TIMEOUT);
+    let (mut consistency, mut timeout) =
+        (Consistency::Linearizable, COUNT_LEADER_TIMEOUT + shards.clock().distance());
     while let Some(from) = next.clone() {
         let query = CountUsage { rows: rows.to_vec(), from };
         match shards.ask(target, query, consistency, Instant::now() + timeout).await {

@@ -136,7 +136,8 @@ async fn in_answering_shard<T>(
             (0..MAX_ID_DRAWS).map(|_| draw()).filter_map(|id| Some((shard(&id)?, id))).take(count).collect();
         let rows: Vec<String> = drawn.iter().map(|(_, id)| row_of(id)).collect();
         let rows: Vec<&str> = rows.iter().map(String::as_str).collect();
-        let soon = deadline.keeping(3.0 * QUARTER).min(Instant::now() + PLACEMENT_PATIENCE);
+        let patience = PLACEMENT_PATIENCE + 2 * shards.clock().distance();
+        let soon = deadline.keeping(3.0 * QUARTER).min(Instant::now() + patience);
         let failed = Box::pin(silent(shards, &rows, soon)).await;
         if let Some((_, id)) = drawn.into_iter().find(|(shard, _)| !failed.contains(shard)) {
             return id;

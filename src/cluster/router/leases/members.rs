@@ -76,7 +76,8 @@ pub(crate) async fn page_for_renewal(
     part: (Option<String>, u32),
     deadline: Instant,
 ) -> Result<(Vec<Member>, Option<String>), Error> {
-    match page(shards, lease, part.clone(), deadline.min(Instant::now() + LOCKED_LEASE_WAIT)).await {
+    let wait = LOCKED_LEASE_WAIT + 2 * shards.clock().distance();
+    match page(shards, lease, part.clone(), deadline.min(Instant::now() + wait)).await {
         Err(_) => read_page(shards, lease, part, Consistency::Stale, deadline).await,
         read => read,
     }

@@ -136,7 +136,7 @@ impl<S: Watchable> Watch<S> {
         let Some(reader) = &self.reader else { return false };
         let oldest =
             reader.answered_at().into_iter().fold(self.shards.feeds().quiet.answered_at(), Instant::min);
-        oldest.elapsed() <= CHANGE_WAIT + ANSWER_GRACE
+        oldest.elapsed() <= CHANGE_WAIT + ANSWER_GRACE + 2 * self.shards.clock().distance()
     }
 
     /// Waits until [`Self::read`] may return a change.

@@ -104,7 +104,8 @@ async fn call_while_parked(router: Router, node: NodeId) {
     while let Some(answered_at) = take_offers(&router.0.feeds.quiet, node, &mut shards) {
         let (now, due) = (Instant::now(), answered_at + CHANGE_WAIT);
         let call = call_for(&shards, due.saturating_duration_since(now));
-        let news = router.await_news(node, &call, due.max(now) + CONFIRM_TIMEOUT + ANSWER_TIME).await;
+        let deadline = due.max(now) + CONFIRM_TIMEOUT + ANSWER_TIME + router.clock().distance();
+        let news = router.await_news(node, &call, deadline).await;
         let news = news.unwrap_or(News { is_confirmed: false, findings: Vec::new() });
         let loops: usize = call.shards.iter().map(|shard| shard.readers.len()).sum();
         let pause = if news.is_confirmed { Duration::ZERO } else { PAUSE_PER_LOOP * loops as u32 };

@@ -14,9 +14,13 @@ use quoring_core::{
     },
     ring::partitioner::AnyPartitioner,
 };
+use tokio::time::Instant;
 
 use crate::{
-    cluster::rpc::plans::{Applied, ApplyPlan, Approval, DryRun, MakePlan},
+    cluster::rpc::{
+        merge::MERGE_ROUND_TRIPS,
+        plans::{Applied, ApplyPlan, Approval, DryRun, MakePlan},
+    },
     http::{
         audit::record::Subject,
         error::{Kind, Problem},
@@ -75,8 +79,10 @@ pub(crate) async fn apply(mut call: Call) -> Result<Response, Problem> {
         }
     }
     join_all(preparations).await.into_iter().try_for_each(|prepared| prepared.map(drop))?;
+    let is_merge = matches!(approval.orders[..], [Operation::Merge(_)]);
+    let deadline = if is_merge { merge_deadline(&call) } else { call.deadline };
     let request = ApplyPlan { approval, is_dry_run: call.is_dry_run };
-    match call.backend().coordinate(request, call.deadline).await? {
+    match call.backend().coordinate(request, deadline).await? {
         Applied::Done(preview) => {
             let mut response = respond(Some(id), operations, preview)?;
             *response.status_mut() = if call.is_dry_run { StatusCode::OK } else { StatusCode::ACCEPTED };
@@ -93,6 +99,11 @@ pub(crate) async fn apply(mut call: Call) -> Result<Response, Problem> {
 /// Answers the dry run of an operation with the plan that has only this operation.
 pub(super) async fn of_operation(call: &Call, operation: Operation) -> Result<Response, Problem> {
     make(call, MakePlan { orders: vec![operation], newcomers: None }).await
+}
+
+/// Returns the deadline of a request that merges shards.
+pub(super) fn merge_deadline(call: &Call) -> Instant {
+    call.deadline + call.backend().clock().distance() * MERGE_ROUND_TRIPS
 }
 
 /// Answers the dry run of an operation that is no part of plans. `what` is that operation in words.

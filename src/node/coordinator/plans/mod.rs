@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use self::judge::{admit, judge, judge_with_options};
 use super::{
     group::propose,
-    leave::{self, LATE, PROBE_TIMEOUT},
+    leave::{self, LATE},
     merges,
     settings::{tokens, version},
     state::Coordinator,
@@ -36,6 +36,7 @@ use crate::cluster::{
         plans::{Applied, ApplyPlan, Approval, DryRun, MakePlan},
     },
 };
+use crate::runtime::distance::FIRST_CALL_TIMEOUT;
 
 /// Returns what operations would do.
 pub(super) async fn make(
@@ -139,7 +140,12 @@ async fn try_join(
     addr: String,
     deadline: Instant,
 ) -> Result<Preview, Error> {
-    match coordinator.node.router.call_new_node(addr, &GetMap, leave::within(PROBE_TIMEOUT, deadline)).await {
+    match coordinator
+        .node
+        .router
+        .call_new_node(addr, &GetMap, leave::within(FIRST_CALL_TIMEOUT, deadline))
+        .await
+    {
         Ok(None) => {}
         Ok(Some(map)) => {
             return Err(Error::Refused(format!("that node is already a member of cluster {}", map.cluster)));

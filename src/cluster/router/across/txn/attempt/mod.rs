@@ -208,7 +208,8 @@ impl<'a, S: Participants> Attempt<'a, S> {
             return Ok(self.decision(vec![WriteResult::Skipped; home.rows.len()]));
         }
         if let Some(claim) = claim {
-            timeout(CLAIM_PATIENCE, claim).await.map_err(|_| Failure::Conflict)?.map_err(Failure::Final)?;
+            let patience = CLAIM_PATIENCE + 2 * self.shards.clock().distance();
+            timeout(patience, claim).await.map_err(|_| Failure::Conflict)?.map_err(Failure::Final)?;
         }
         self.commit(home, others).await
     }
