@@ -17,6 +17,10 @@ pub(crate) enum Fault {
     /// What one node sends to the leader of some shard arrives only after its transactions are settled.
     MuteToLeader,
     Partition,
+    /// The kinds of [`super::regions::RegionCut`].
+    CutRegion,
+    CutRegionPair,
+    CutRegionOneWay,
     SlowLink,
     Reset,
     Refuse,
@@ -32,6 +36,8 @@ pub(crate) enum Fault {
     SplitShard,
     Drain,
     Join,
+    /// `home_zones` gets some of the regions, or none, in any order.
+    ChangeHome,
     /// A member is away while another one is removed, wiped, and admitted again where only the first one
     /// reaches it.
     MoveAwayAndBack,
@@ -144,6 +150,10 @@ pub(crate) const STALLS: [Fault; 16] = [
 
 /// Faults that leave every node up, so that repairs get far.
 pub(crate) const GENTLE: [Fault; 4] = [Fault::Reset, Fault::SlowLink, Fault::SlowDisk, Fault::CompactLogs];
+
+/// Cuts between regions, and changes of the home.
+pub(crate) const OF_REGIONS: [Fault; 4] =
+    [Fault::CutRegion, Fault::CutRegionPair, Fault::CutRegionOneWay, Fault::ChangeHome];
 
 /// Followers that fall behind the purges of their leaders, on disks that run out of room.
 pub(crate) const SCARCITY: [Fault; 10] = [

@@ -16,6 +16,7 @@ use super::{
     fault_kinds::Fault,
     net::NodeIndex,
     operator::{self, OPERATION_TIMEOUT, Operator},
+    regions::RegionCut,
     rng,
     world::{Failure, World},
 };
@@ -38,6 +39,9 @@ const AWAY_MS: RangeInclusive<u64> = 2_500..=5_000;
 
 /// Duration of `MuteToLeader`, ms: longer than a row stays locked before its leader settles it.
 const MUTE_MS: RangeInclusive<u64> = 2_200..=3_500;
+
+/// Duration of a cut between regions, ms: often long enough that connections close and workers count as lost.
+const REGION_CUT_MS: RangeInclusive<u64> = 500..=7_000;
 
 /// Time for which work inside a node is blocked, ms.
 const STALL_MS: RangeInclusive<u64> = 50..=2_000;
@@ -210,6 +214,13 @@ impl Faults {
                 ));
                 self.cut(links, until, world);
             }
+            Fault::CutRegion => self.cut_regions(|region, _| RegionCut::Whole(region), world),
+            Fault::CutRegionPair => self.cut_regions(RegionCut::Pair, world),
+            Fault::CutRegionOneWay => self.cut_regions(RegionCut::OneWay, world),
+            Fault::ChangeHome => {
+                let names = self.shuffled_regions(world);
+                world.request_home(one, &names[..self.rng.random_range(0..=names.len())]);
+            }
             Fault::SlowLink => {
                 let most = self.rng.random_range(10..=400);
                 world.log_event(format!(
@@ -217,7 +228,8 @@ impl Faults {
                     name(world, a),
                     name(world, b)
                 ));
-                world.net.set_delay(a, b, 1..=most);
+                let least = *world.net.usual_delay(a, b).start();
+                world.net.set_delay(a, b, least..=least + most - 1);
                 self.undo.push((until, Undo::Delay(vec![(a, b)])));
             }
             Fault::Reset => {
@@ -358,6 +370,20 @@ impl Faults {
     fn cut(&mut self, links: Vec<(NodeIndex, NodeIndex)>, until: u64, world: &World) {
         links.iter().for_each(|(from, to)| world.net.set_cut(*from, *to, true));
         self.undo.push((until, Undo::Cut(links)));
+    }
+
+    fn shuffled_regions(&mut self, world: &World) -> Vec<&'static str> {
+        let mut names = world.spec.regions.expect("the plan has regions").names.to_vec();
+        names.shuffle(&mut self.rng);
+        names
+    }
+
+    /// Makes a cut of two random regions.
+    fn cut_regions(&mut self, cut: fn(&'static str, &'static str) -> RegionCut, world: &mut World) {
+        let names = self.shuffled_regions(world);
+        let (cut, duration_ms) = (cut(names[0], names[1]), self.rng.random_range(REGION_CUT_MS));
+        world.log_event(format!("{cut:?} is cut for {duration_ms} ms"));
+        self.cut(cut.links(world), world.now + duration_ms, world);
     }
 
     /// Compacts a node's logs to a few entries, so that a lagging replica needs a snapshot.
@@ -509,7 +535,9 @@ fn undo(undo: Undo, world: &mut World) {
     match undo {
         Undo::Cut(links) => links.iter().for_each(|(from, to)| world.net.set_cut(*from, *to, false)),
         Undo::Delay(links) => {
-            links.iter().for_each(|(from, to)| world.net.set_delay(*from, *to, super::net::USUAL_DELAY_MS));
+            links
+                .iter()
+                .for_each(|(from, to)| world.net.set_delay(*from, *to, world.net.usual_delay(*from, *to)));
         }
         Undo::Refused(links) => {
             links.iter().for_each(|(from, to)| world.net.set_refused(*from, *to, false));

@@ -26,6 +26,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quoring::cluster::peer::network::{Boxed, Network};
@@ -47,6 +48,10 @@ pub(crate) const USUAL_DELAY_MS: RangeInclusive<u64> = 1..=2;
 /// by a timer.
 const RETRANSMIT_MS: RangeInclusive<u64> = 1..=300;
 
+/// The round trips between the TCP handshake and the hello, if nodes have a secret: the HTTP upgrade, the
+/// offer of the secret, and its proof. Only connections between regions take them.
+const SET_UP_ROUND_TRIPS: u64 = 3;
+
 /// The state of a node as the network sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Machine {
@@ -61,6 +66,8 @@ enum Machine {
 struct Link {
     rng: StdRng,
     delay_ms: RangeInclusive<u64>,
+    /// The delay without a fault.
+    usual_ms: RangeInclusive<u64>,
     bytes_per_ms: Option<u64>,
     cut: bool,
     refused: bool,
@@ -204,6 +211,7 @@ impl Net {
         let link = |n: usize| Link {
             rng: rng(seed, "way", n as u64),
             delay_ms: USUAL_DELAY_MS,
+            usual_ms: USUAL_DELAY_MS,
             bytes_per_ms: None,
             cut: false,
             refused: false,
@@ -214,6 +222,16 @@ impl Net {
             ..State::default()
         };
         Arc::new(Net(Mutex::new(state)))
+    }
+
+    /// Sets the delay that each link has without a fault.
+    pub(crate) fn lay_out(&self, delay_ms: impl Fn(NodeIndex, NodeIndex) -> RangeInclusive<u64>) {
+        let mut state = self.0.lock();
+        let count = state.ports.len();
+        for (number, link) in state.links.iter_mut().enumerate() {
+            link.usual_ms = delay_ms(number / count, number % count);
+            link.delay_ms = link.usual_ms.clone();
+        }
     }
 
     /// Begins a transcript of the run.
@@ -310,6 +328,11 @@ impl Net {
         self.0.lock().link(from, to).delay_ms = ms;
     }
 
+    /// Returns the delay from one node to another without a fault.
+    pub(crate) fn usual_delay(&self, from: NodeIndex, to: NodeIndex) -> RangeInclusive<u64> {
+        self.0.lock().link(from, to).usual_ms.clone()
+    }
+
     /// Sets the rate from one node to another, in bytes per ms and connection; `None` means unlimited.
     pub(crate) fn set_rate(&self, from: NodeIndex, to: NodeIndex, bytes_per_ms: Option<u64>) {
         self.0.lock().link(from, to).bytes_per_ms = bytes_per_ms;
@@ -338,7 +361,7 @@ impl Net {
         let count = self.0.lock().ports.len();
         for (from, to) in (0..count).flat_map(|from| (0..count).map(move |to| (from, to))) {
             self.set_cut(from, to, false);
-            self.set_delay(from, to, USUAL_DELAY_MS);
+            self.set_delay(from, to, self.usual_delay(from, to));
             self.set_rate(from, to, None);
             self.set_refused(from, to, false);
         }
@@ -371,6 +394,12 @@ impl Net {
         let id = state.made;
         let connection = Connection { ends: [from, to], gone: [false; 2], pipes: Default::default() };
         state.connections.insert(id, connection);
+        let usual_ms = state.link(from, to).usual_ms.clone();
+        if usual_ms != USUAL_DELAY_MS {
+            // The hello stays behind this empty item. Without it, the hello would arrive in one round trip.
+            let at = state.now_ms + (1 + SET_UP_ROUND_TRIPS) * 2 * usual_ms.start();
+            state.push(id, 1, at, Item::Bytes(Bytes::new()));
+        }
         let port = &mut state.ports[to];
         port.backlog.push_back(Stream::new(self.clone(), id, 1));
         let acceptor = port.acceptor.take();

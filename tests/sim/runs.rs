@@ -11,6 +11,7 @@ use super::{
     fault_kinds::{self, Fault},
     full_disks,
     lost_majorities::{self, Recoveries},
+    regions::Regions,
     run::{Plan, Report, WRONG_OFF_MS, replicas, run},
     seeds::{PlanName, are_fixed, are_representative, for_plan},
     stale_copies,
@@ -79,6 +80,33 @@ fn faults_while_the_cluster_changes() {
     };
     let tally = all(PlanName::Changes, "faults_while_the_cluster_changes", plan);
     assert!(!are_representative() || (tally.splits > 0 && tally.snapshots > 0), "{tally:?}");
+}
+
+/// Two or three regions, whose links are cut and whose home changes, beside the other faults.
+#[test]
+fn cuts_between_regions() {
+    let plan = |seed: u64| {
+        let regions = if seed % 4 == 2 { Regions::two() } else { Regions::three() };
+        let others = if seed % 2 == 1 { fault_kinds::GENTLE.to_vec() } else { fault_kinds::with_changes() };
+        Plan {
+            spec: Spec::random(seed).in_regions(regions),
+            faults: [fault_kinds::OF_REGIONS.repeat(others.len().div_ceil(6)), others].concat(),
+            faults_ms: 12_000,
+            ..Plan::default()
+        }
+    };
+    all(PlanName::Regions, "cuts_between_regions", plan);
+}
+
+/// The same with the longest round trips that the manual allows, while the cluster changes.
+#[test]
+fn faults_between_continents() {
+    let plan = |seed: u64| Plan {
+        spec: Spec { has_default_timeouts: true, ..Spec::random(seed) }.in_regions(Regions::farthest()),
+        faults: [fault_kinds::OF_REGIONS.repeat(2), fault_kinds::with_changes()].concat(),
+        ..Plan::default()
+    };
+    all(PlanName::Continents, "faults_between_continents", plan);
 }
 
 /// No fault raises a false alarm.

@@ -32,6 +32,8 @@ pub(crate) enum PlanName {
     Duplicates,
     StaleCopies,
     PreparedSplits,
+    Regions,
+    Continents,
 }
 
 /// Seeds that once failed: the plan, the seed, and the bug. Add the seed here when you fix what it found.

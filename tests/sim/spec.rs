@@ -3,7 +3,7 @@
 use quoring_api::partitioner::AnyPartitioner;
 use rand::RngExt as _;
 
-use super::{net::NodeIndex, rng};
+use super::{net::NodeIndex, regions::Regions, rng};
 
 /// The shape of a simulated cluster.
 #[derive(Debug, Clone)]
@@ -29,6 +29,12 @@ pub(crate) struct Spec {
     pub(crate) forgets_floors: bool,
     /// Coordinators started with other `--peers` than the rest, and the nodes named there.
     pub(crate) peers_overrides: Vec<(NodeIndex, Vec<NodeIndex>)>,
+    /// The regions, unless all nodes are in one room.
+    pub(crate) regions: Option<Regions>,
+    /// The region of each node; empty in one room.
+    pub(crate) zones: Vec<&'static str>,
+    /// Whether the settings have the program's own timeouts. Shorter ones let a run see more.
+    pub(crate) has_default_timeouts: bool,
 }
 
 impl Default for Spec {
@@ -46,6 +52,9 @@ impl Default for Spec {
             lies_ms: 0,
             forgets_floors: false,
             peers_overrides: Vec::new(),
+            regions: None,
+            zones: Vec::new(),
+            has_default_timeouts: false,
         }
     }
 }

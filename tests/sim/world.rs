@@ -118,15 +118,18 @@ fn address(name: &str) -> Address {
 }
 
 fn settings(spec: &Spec) -> Settings {
-    let mut settings = Settings {
-        shards: spec.shards,
-        auto_shards: spec.auto_shards,
-        replication: spec.replication,
+    let hasty = Settings {
         ping_interval_ms: 500,
         inactive_after_ms: 1_500,
         replace_after_ms: 4_000,
         request_timeout_ms: 3_000,
         ..Settings::default()
+    };
+    let mut settings = Settings {
+        shards: spec.shards,
+        auto_shards: spec.auto_shards,
+        replication: spec.replication,
+        ..if spec.has_default_timeouts { Settings::default() } else { hasty }
     };
     #[allow(deprecated)]
     settings.set_partitioner(spec.partitioner);
@@ -145,14 +148,19 @@ impl World {
         let names = [&coordinators[..], &workers[..]].concat();
         let addrs: Vec<String> = names.iter().map(|name| address(name).to_string()).collect();
         let net = Net::new(seed, &addrs);
+        net.lay_out(|from, to| spec.delay_ms(from, to));
         let peers: Vec<Address> = coordinators.iter().map(|name| address(name)).collect();
         let node = |(place, name): (usize, &String)| {
             let is_coordinator = place < spec.coordinators;
             let coordinator = is_coordinator
                 .then(|| CoordinatorRole { peers: spec.named(place).map(|at| peers[at].clone()).collect() });
             let join = if is_coordinator { Vec::new() } else { peers.clone() };
-            let worker =
-                (spec.both_roles || !is_coordinator).then(|| WorkerRole { join, ..WorkerRole::default() });
+            let zone = spec.zones.get(place).map(ToString::to_string);
+            let worker = (spec.both_roles || !is_coordinator).then(|| WorkerRole {
+                join,
+                zone,
+                ..WorkerRole::default()
+            });
             let config = config::Node {
                 restore: spec.awaits_restore && is_coordinator,
                 coordinator,
