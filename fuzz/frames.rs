@@ -1,4 +1,5 @@
-//! The fuzz target for a connection between nodes: its handshake, its frames, and their fragments.
+//! The fuzz target for a connection between nodes: its handshake, its frames, their fragments, and their
+//! compression.
 
 use std::collections::BTreeMap;
 
@@ -6,8 +7,9 @@ use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
 
 use super::{
+    compression::{Compressor, Decompressor},
     fragments::{MAX_FRAGMENTED_FRAMES, Reassembler},
-    frame::{Fragment, Frame},
+    frame::{Fragment, Frame, MAX_LENGTH},
     hello::{self, Hello, Welcome},
 };
 use crate::fuzz::{
@@ -22,7 +24,9 @@ const PARSERS: &[Parser] = &[(frames, frame_seeds), (hello, hello_seeds), messag
 fn frame_seeds() -> Vec<Vec<u8>> {
     let body = || Bytes::from_static(b"ab");
     let part = |id, method, remaining| Frame::Fragment(Fragment { id, method, remaining, body: body() });
+    let large = |id| Frame::Response { id, body: b"abc".repeat(200).into() };
     vec![
+        write_compressed(&[large(1), Frame::Ping, large(2)]),
         write(&[Frame::Request { id: 1, method: 2, body: body() }, Frame::Response { id: 1, body: body() }]),
         write(&[Frame::Ping, Frame::Busy { id: 1 }, Frame::DurableSeq(7), Frame::GoAway]),
         write(&[
@@ -45,13 +49,25 @@ fn write(frames: &[Frame]) -> Vec<u8> {
     out.into()
 }
 
+/// Writes frames as they go to another zone.
+fn write_compressed(frames: &[Frame]) -> Vec<u8> {
+    let mut compressor = Compressor::default();
+    let wire = |frame: &Frame| {
+        let compressed = Compressor::takes(frame).then(|| compressor.compress(frame).expect("zstd works"));
+        compressed.flatten().unwrap_or_else(|| write(std::slice::from_ref(frame)))
+    };
+    frames.iter().flat_map(wire).collect()
+}
+
 /// Returns the frames before the first error, and whether the input ends with them.
 fn read(input: &[u8], bytes_at_once: usize) -> (Vec<Frame>, bool) {
     let (mut buffer, mut frames) = (BytesMut::new(), Vec::new());
+    let mut decompressor = Decompressor::default();
     for piece in input.chunks(bytes_at_once) {
         buffer.extend_from_slice(piece);
-        while let Some(frame) = Frame::take(&mut buffer).transpose() {
+        while let Some(frame) = decompressor.take(&mut buffer).transpose() {
             let Ok(frame) = frame else { return (frames, false) };
+            assert!(frame.body().len() < MAX_LENGTH);
             frames.push(frame);
         }
     }
@@ -64,6 +80,7 @@ fn frames(input: &[u8]) -> bool {
     let (frames, is_whole) = read(input, usize::MAX);
     assert_eq!(read(input, 7), (frames.clone(), is_whole));
     assert_eq!(read(&write(&frames), usize::MAX), (frames.clone(), true));
+    assert_eq!(read(&write_compressed(&frames), usize::MAX), (frames.clone(), true));
 
     let (mut reassembler, mut incomplete) = (Reassembler::default(), BTreeMap::new());
     for frame in frames {

@@ -1,6 +1,7 @@
 //! Frames on the wire: `length u32 | kind u8 | id u64 | body`, integers little-endian. The length counts the
 //! bytes after it. A request's body begins with its method. A large frame travels in fragments
 //! (`fragments.rs`), each with the id, the method and `remaining u32`: the number of bytes still to come.
+//! Between zones, a frame may travel inside a compressed one (`compression.rs`).
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -8,10 +9,10 @@ use super::limits::MAX_FRAGMENT_BYTES;
 
 /// Bytes before a request's body: length, kind, id, method.
 const REQUEST_HEADER_BYTES: usize = 4 + KIND_AND_ID_BYTES + 1;
-const KIND_AND_ID_BYTES: usize = 1 + 8;
+pub(super) const KIND_AND_ID_BYTES: usize = 1 + 8;
 
 /// The largest length on the wire: a fragment of a request.
-const MAX_LENGTH: usize = KIND_AND_ID_BYTES + 1 + 4 + MAX_FRAGMENT_BYTES;
+pub(super) const MAX_LENGTH: usize = KIND_AND_ID_BYTES + 1 + 4 + MAX_FRAGMENT_BYTES;
 
 /// One message between two nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,6 +84,8 @@ const DURABLE_SEQ: u8 = 8;
 const REQUEST_FRAGMENT: u8 = 9;
 const RESPONSE_FRAGMENT: u8 = 10;
 const PROGRESS: u8 = 11;
+pub(super) const COMPRESSED_FIRST: u8 = 12;
+pub(super) const COMPRESSED_NEXT: u8 = 13;
 
 /// Reason for rejecting bytes as a frame. The connection cannot be used any more.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -165,6 +168,11 @@ impl Frame {
 
     /// Takes the first complete frame off `input`. Its body shares the memory of the input.
     pub fn take(input: &mut BytesMut) -> Result<Option<Frame>, Malformed> {
+        Self::split_off(input)?.map(Self::parse).transpose()
+    }
+
+    /// Takes the first complete frame off `input`, and returns the bytes behind its length.
+    pub(super) fn split_off(input: &mut BytesMut) -> Result<Option<Bytes>, Malformed> {
         let Some(length) = input.first_chunk::<4>().map(|b| u32::from_le_bytes(*b) as usize) else {
             return Ok(None);
         };
@@ -176,32 +184,36 @@ impl Frame {
             return Ok(None);
         }
         input.advance(4);
-        let mut body = input.split_to(length).freeze();
+        Ok(Some(input.split_to(length).freeze()))
+    }
+
+    /// Reads the bytes behind a frame's length, which must be at least its kind and its id.
+    pub(super) fn parse(mut body: Bytes) -> Result<Frame, Malformed> {
         let kind = body.get_u8();
         let id = body.get_u64_le();
         match kind {
             REQUEST if body.is_empty() => Err(Malformed("request without a method")),
             REQUEST => {
                 let method = body.get_u8();
-                Ok(Some(Frame::Request { id, method, body }))
+                Ok(Frame::Request { id, method, body })
             }
-            RESPONSE => Ok(Some(Frame::Response { id, body })),
-            BUSY => Ok(Some(Frame::Busy { id })),
-            DROPPED => Ok(Some(Frame::Dropped { id })),
-            PING => Ok(Some(Frame::Ping)),
-            PONG => Ok(Some(Frame::Pong)),
-            GO_AWAY => Ok(Some(Frame::GoAway)),
-            GO_AWAY_ACK => Ok(Some(Frame::GoAwayAck)),
-            DURABLE_SEQ => Ok(Some(Frame::DurableSeq(id))),
+            RESPONSE => Ok(Frame::Response { id, body }),
+            BUSY => Ok(Frame::Busy { id }),
+            DROPPED => Ok(Frame::Dropped { id }),
+            PING => Ok(Frame::Ping),
+            PONG => Ok(Frame::Pong),
+            GO_AWAY => Ok(Frame::GoAway),
+            GO_AWAY_ACK => Ok(Frame::GoAwayAck),
+            DURABLE_SEQ => Ok(Frame::DurableSeq(id)),
             REQUEST_FRAGMENT | RESPONSE_FRAGMENT => {
                 let is_request = kind == REQUEST_FRAGMENT;
                 if body.len() < usize::from(is_request) + 4 {
                     return Err(Malformed("fragment without a head"));
                 }
                 let method = is_request.then(|| body.get_u8());
-                Ok(Some(Frame::Fragment(Fragment { id, method, remaining: body.get_u32_le(), body })))
+                Ok(Frame::Fragment(Fragment { id, method, remaining: body.get_u32_le(), body }))
             }
-            PROGRESS => Ok(Some(Frame::Progress)),
+            PROGRESS => Ok(Frame::Progress),
             _ => Err(Malformed("kind")),
         }
     }

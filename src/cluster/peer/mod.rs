@@ -16,6 +16,7 @@
 //!   back, a clone) answers nothing.
 //! - A node that requires a certificate or a secret neither sends nor heeds a hello before the proof.
 
+mod compression;
 pub mod conn;
 mod fencing;
 mod fragments;

@@ -25,6 +25,7 @@ mod tables;
 mod transactions;
 mod unresponsive;
 pub mod watch;
+mod zones;
 
 pub(crate) use self::state::no_shards;
 pub use self::{

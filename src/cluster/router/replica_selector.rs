@@ -13,6 +13,11 @@ pub(super) struct ReplicaSelector {
 }
 
 impl ReplicaSelector {
+    /// Returns a selector that tries this node only after all others.
+    pub(super) fn after(node: NodeId) -> Self {
+        Self { tried: vec![node], failed: Some(node) }
+    }
+
     /// Returns the next node: the hinted leader if it was not tried in this round and could be reached, else
     /// the first untried one of `replicas`, which must not be empty. The hint may name a node outside
     /// `replicas`: while a shard moves, its leader may be a node that this map does not list yet, or no
@@ -109,6 +114,12 @@ mod tests {
         // All replicas name 1 until 2 is elected.
         let names = BTreeMap::from([(2, 1), (3, 1)]);
         assert_eq!(tried(&names, &[1], 9, Some(1), 6), [1, 2, 3, 1, 2, 3]);
+    }
+
+    #[test]
+    fn a_near_replica_that_has_failed_is_tried_last_even_if_it_leads() {
+        let mut selector = ReplicaSelector::after(NodeId(1));
+        assert_eq!([(); 3].map(|()| selector.next(Some(NodeId(1)), &REPLICAS).0), [2, 3, 1]);
     }
 
     #[test]

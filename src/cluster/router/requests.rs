@@ -217,15 +217,21 @@ impl Router {
         };
         // A replica that has left its shard gets no more entries, so it is asked last.
         let is_stale = consistency == Consistency::Stale;
-        if is_stale
-            && let Ok(Some((group, key_range, replicas))) = self.replicas(shard_ref)
-            && replicas.contains(&self.me())
-            && let Some(reply) = self.query_local(group, key_range, &query, deadline).await
-        {
-            return Ok(reply);
+        let mut near = None;
+        if is_stale && let Ok(Some((group, key_range, replicas))) = self.replicas(shard_ref) {
+            if replicas.contains(&self.me())
+                && let Some(reply) = self.query_local(group, key_range, &query, deadline).await
+            {
+                return Ok(reply);
+            }
+            near = self.near_replica(group, &replicas).map(|node| (group, key_range, node));
         }
         let request = ShardRequest::Query(query, consistency);
-        match (self.attempt(shard_ref, &request, deadline).await, &request) {
+        let reply = match near {
+            Some(near) => Box::pin(self.attempt_near(shard_ref, near, &request, deadline)).await,
+            None => self.attempt(shard_ref, &request, deadline).await,
+        };
+        match (reply, &request) {
             (Ok(ShardReply::Query(reply, covered)), _) => Ok((reply, covered)),
             (Ok(ShardReply::Command(..)), _) => {
                 Err(Error::Unavailable("unexpected reply from the shard".into()))
@@ -241,14 +247,24 @@ impl Router {
     }
 
     /// Tries the replicas of a shard, the leader first, until one answers or the deadline passes.
-    pub(super) async fn attempt(
+    pub(super) fn attempt(
         &self,
+        shard_ref: ShardRef<'_>,
+        request: &ShardRequest,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<ShardReply, Error>> {
+        self.attempt_with(ReplicaSelector::default(), shard_ref, request, deadline)
+    }
+
+    /// Works as [`Self::attempt`], in the order of this selector.
+    pub(super) async fn attempt_with(
+        &self,
+        mut selector: ReplicaSelector,
         shard_ref: ShardRef<'_>,
         request: &ShardRequest,
         deadline: Instant,
     ) -> Result<ShardReply, Error> {
         let mut backoff = Backoff::new();
-        let mut selector = ReplicaSelector::default();
         let mut last = self.no_shards();
         let (mut _quota_permit, mut is_retry) = (None, false);
         let mut attempts = Attempts::default();

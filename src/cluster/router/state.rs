@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use arc_swap::ArcSwapOption;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
@@ -80,6 +80,8 @@ pub(super) struct Inner {
     pub(super) me: AtomicU64,
     pub(super) local_service: Arc<dyn LocalService>,
     pub(super) map: ArcSwapOption<IndexedMap>,
+    /// The other nodes of this node's zone.
+    pub(super) near_nodes: ArcSwap<BTreeSet<NodeId>>,
     pub(super) epoch: watch::Sender<Epoch>,
     /// The newest epoch that another node has reported, or that its answer suggests.
     pub(super) newest_epoch_seen: AtomicU64,
@@ -112,6 +114,7 @@ impl Router {
             me: AtomicU64::new(0),
             local_service,
             map: ArcSwapOption::empty(),
+            near_nodes: ArcSwap::default(),
             epoch: watch::Sender::new(Epoch(0)),
             newest_epoch_seen: AtomicU64::new(0),
             merge_target: AtomicU64::new(0),
@@ -186,6 +189,7 @@ impl Router {
             if self.0.map.load().is_some() && epoch <= *current {
                 return false;
             }
+            self.follow_zones(&map);
             self.0.map.store(Some(Arc::new(map)));
             *current = epoch;
             true

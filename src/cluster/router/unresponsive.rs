@@ -1,23 +1,25 @@
-//! Shards that did not answer a lookup of a table, and are skipped for a while.
+//! Callees that are skipped for a while: shards that did not answer a lookup of a table, and nodes of this
+//! zone that did not answer a stale read.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use parking_lot::Mutex;
-use quoring_api::ids::GroupId;
+use quoring_api::ids::{GroupId, NodeId};
 use tokio::time::Instant;
 
-/// How long a shard is skipped after it did not answer.
+/// How long a callee is skipped after it did not answer.
 const UNRESPONSIVE_TTL: Duration = Duration::from_secs(1);
 
-/// The part of a shard that did not answer.
+/// What did not answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Callee {
     Leader(GroupId),
     /// Any replica.
     Shard(GroupId),
+    Node(NodeId),
 }
 
-/// The leaders and shards that did not answer within the last [`UNRESPONSIVE_TTL`].
+/// The callees that did not answer within the last [`UNRESPONSIVE_TTL`].
 #[derive(Debug, Default)]
 pub(super) struct Unresponsive(Mutex<BTreeMap<Callee, Instant>>);
 

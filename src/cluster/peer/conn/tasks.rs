@@ -13,6 +13,7 @@ use std::{
 use bytes::{Buf, BytesMut};
 use metrics::Gauge;
 use parking_lot::Mutex;
+use quoring_api::ids::StoreId;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     sync::{
@@ -26,6 +27,7 @@ use tokio::{
 
 use super::{
     super::{
+        compression::{CompressedPeers, Compressor, Decompressor},
         fragments::{OrderingKey, Reassembler, SendQueue},
         frame::Frame,
         hello::Identity,
@@ -51,6 +53,10 @@ const WRITE_IN_PLACE_BYTES: usize = 16 << 10;
 /// Buffer space for one read, bytes.
 const READ_BYTES: usize = 64 << 10;
 
+/// A task lets others run after it has compressed or read this many bytes of frames. One write may join 32
+/// MiB, and one read may expand to more.
+const YIELD_AFTER_BYTES: usize = 256 << 10;
+
 /// Interval at which the other side is informed that fragments of a large frame are arriving.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -64,10 +70,26 @@ impl Conn {
     /// number, which `own` reads, and record in `process` the one that the other side reports.
     pub fn start<R, W>(
         peer: Identity,
+        halves: (R, W),
+        handler: Arc<dyn Handler>,
+        own: OwnDurableSeq,
+        process: Arc<PeerProcess>,
+    ) -> Arc<Self>
+    where
+        R: AsyncRead + Unpin + Send + 'static,
+        W: AsyncWrite + Unpin + Send + 'static,
+    {
+        Self::start_compressing(peer, halves, handler, own, process, CompressedPeers::default())
+    }
+
+    /// Works as [`Self::start`], and compresses large frames whenever the peer is among `compressed_peers`.
+    pub(in crate::cluster::peer) fn start_compressing<R, W>(
+        peer: Identity,
         (read, write): (R, W),
         handler: Arc<dyn Handler>,
         own: OwnDurableSeq,
         process: Arc<PeerProcess>,
+        compressed_peers: CompressedPeers,
     ) -> Arc<Self>
     where
         R: AsyncRead + Unpin + Send + 'static,
@@ -95,9 +117,17 @@ impl Conn {
             went_silent: AtomicBool::new(false),
             closed: watch::Sender::new(false),
         });
+        let writer = FrameWriter {
+            socket: write,
+            buffer: BytesMut::with_capacity(64 << 10),
+            peer: conn.peer.store,
+            compressed_peers,
+            compressor: Compressor::default(),
+            work: Work::default(),
+        };
         // When one of these tasks ends, it ends the others.
         spawn(until_closed(conn.clone(), read_frames(conn.clone(), read, handler)));
-        spawn(until_closed(conn.clone(), write_frames(conn.clone(), write, frames, own)));
+        spawn(until_closed(conn.clone(), write_frames(conn.clone(), writer, frames, own)));
         spawn(until_closed(conn.clone(), keep_alive(conn.clone())));
         conn
     }
@@ -123,10 +153,12 @@ async fn read_frames(
 ) -> io::Result<()> {
     let mut input = BytesMut::with_capacity(READ_BYTES);
     let mut incoming = Reassembler::default();
+    let mut decompressor = Decompressor::default();
     let mut told = conn.started;
     loop {
-        let mut answers = false;
-        while let Some(frame) = Frame::take(&mut input).map_err(io::Error::other)? {
+        let (mut answers, mut work) = (false, Work::default());
+        while let Some(frame) = decompressor.take(&mut input).map_err(io::Error::other)? {
+            work.add(frame.len()).await;
             answers |= frame.is_answer();
             let frame = match frame {
                 Frame::Fragment(fragment) => match incoming.take(fragment).map_err(io::Error::other)? {
@@ -177,14 +209,13 @@ async fn read_frames(
 
 async fn write_frames(
     conn: Arc<Conn>,
-    mut write: impl AsyncWrite + Unpin,
+    mut writer: FrameWriter<impl AsyncWrite + Unpin>,
     mut frames: UnboundedReceiver<(OrderingKey, Frame)>,
     own: OwnDurableSeq,
 ) -> io::Result<()> {
     let mut told = 0;
     let mut joined = Vec::with_capacity(MAX_FRAMES_PER_WRITE);
     let mut outgoing = SendQueue::default();
-    let mut buffer = BytesMut::with_capacity(64 << 10);
     loop {
         // Tasks that are ready to run now usually have frames for this peer: letting them run first turns
         // about ten writes into one.
@@ -206,40 +237,81 @@ async fn write_frames(
         // Precedes all of the frames: what they say was true at this durable sequence number.
         let durable_seq = own();
         if durable_seq > told {
-            Frame::DurableSeq(durable_seq).put_header(&mut buffer);
+            Frame::DurableSeq(durable_seq).put_header(&mut writer.buffer);
             told = durable_seq;
         }
         let mut written = 0;
         for (order, frame) in joined.drain(..) {
             if let Some(frame) = outgoing.admit(order, frame) {
                 written += frame.len();
-                put(&mut write, &mut buffer, &frame).await?;
+                writer.put(&frame).await?;
             }
         }
         if !outgoing.is_empty() {
             let (next, done) = outgoing.next(|frame| conn.begin(frame));
             written += done;
             if let Some(frame) = next {
-                put(&mut write, &mut buffer, &frame).await?;
+                writer.put(&frame).await?;
             }
         }
-        write.write_all(&buffer).await?;
-        write.flush().await?;
-        buffer.clear();
+        writer.flush().await?;
         conn.queued_bytes.fetch_sub(written, Ordering::Relaxed);
     }
 }
 
-/// Writes a frame, or appends it to the buffer if it is small.
-async fn put(write: &mut (impl AsyncWrite + Unpin), buffer: &mut BytesMut, frame: &Frame) -> io::Result<()> {
-    frame.put_header(buffer);
-    if frame.body().len() < WRITE_IN_PLACE_BYTES {
-        buffer.extend_from_slice(frame.body());
-        return Ok(());
+/// Joins frames into writes to the socket.
+struct FrameWriter<W> {
+    socket: W,
+    buffer: BytesMut,
+    peer: StoreId,
+    compressed_peers: CompressedPeers,
+    compressor: Compressor,
+    work: Work,
+}
+
+impl<W: AsyncWrite + Unpin> FrameWriter<W> {
+    /// Writes a frame, or appends it to the buffer if it is small.
+    async fn put(&mut self, frame: &Frame) -> io::Result<()> {
+        if Compressor::takes(frame) && self.compressed_peers.load().contains(&self.peer) {
+            self.work.add(frame.len()).await;
+            if let Some(compressed) = self.compressor.compress(frame)? {
+                return self.put_bytes(&compressed).await;
+            }
+        }
+        frame.put_header(&mut self.buffer);
+        self.put_bytes(frame.body()).await
     }
-    write.write_all_buf(&mut Buf::chain(&buffer[..], frame.body())).await?;
-    buffer.clear();
-    Ok(())
+
+    async fn put_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if bytes.len() < WRITE_IN_PLACE_BYTES {
+            self.buffer.extend_from_slice(bytes);
+            return Ok(());
+        }
+        self.socket.write_all_buf(&mut Buf::chain(&self.buffer[..], bytes)).await?;
+        self.buffer.clear();
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> io::Result<()> {
+        self.socket.write_all(&self.buffer).await?;
+        self.buffer.clear();
+        self.work = Work::default();
+        self.socket.flush().await
+    }
+}
+
+/// The bytes that a task has handled since it last let others run.
+#[derive(Default)]
+struct Work(usize);
+
+impl Work {
+    async fn add(&mut self, bytes: usize) {
+        self.0 += bytes;
+        if self.0 > YIELD_AFTER_BYTES {
+            self.0 = 0;
+            yield_now().await;
+        }
+    }
 }
 
 /// Closes the connection if calls wait and the other side answers nothing, not even a ping.

@@ -411,12 +411,13 @@ impl Links {
             process.connected();
         }
         let revoked = socket.revoked();
-        let conn = Conn::start(
+        let conn = Conn::start_compressing(
             peer,
             socket.into_halves(),
             self.handler.clone(),
             self.own_durable_seq.clone(),
             process,
+            self.compressed_peers.clone(),
         );
         if let Some(revoked) = revoked {
             spawn(revocation::watch(Arc::downgrade(self), conn.clone(), revoked));

@@ -24,6 +24,7 @@ use tokio::{
 
 use super::{
     CallError, Conn, Handler, Transport,
+    compression::CompressedPeers,
     conn::Call,
     hello::{ConnectionClass, Identity},
     limits::MAX_CONNECT_WAIT,
@@ -100,6 +101,7 @@ pub struct Links {
     cluster_version: AtomicU32,
     /// Set once this binary is known not to support its cluster's version.
     unsupported: watch::Sender<Option<Unsupported>>,
+    compressed_peers: CompressedPeers,
     handler: Arc<dyn Handler>,
     transport: Transport,
     resolver: Resolver,
@@ -166,6 +168,7 @@ impl Links {
             distance: Mutex::default(),
             cluster_version: AtomicU32::new(0),
             unsupported: watch::Sender::new(None),
+            compressed_peers: CompressedPeers::default(),
             handler,
             transport,
             resolver: Resolver::default(),
@@ -202,6 +205,12 @@ impl Links {
         }
         self.cluster_version.fetch_max(active.0, Ordering::Relaxed);
         true
+    }
+
+    /// Replaces the nodes whose large frames are compressed, also on the connections that exist. Each of them
+    /// must be able to read such frames.
+    pub(crate) fn set_compressed_peers(&self, stores: BTreeSet<StoreId>) {
+        self.compressed_peers.store(Arc::new(stores));
     }
 
     /// Waits until this binary is known not to support its cluster's version.

@@ -1,10 +1,11 @@
-//! Connections when the directory changes.
+//! Connections when the directory changes, and their compression.
 
 use futures_util::future::BoxFuture;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use uuid::Uuid;
 
 use super::*;
-use crate::cluster::peer::{Network, Reply, network::Boxed};
+use crate::cluster::peer::{Network, Reply, compression::Compressor, frame::Frame, network::Boxed};
 
 struct Echo;
 
@@ -128,4 +129,45 @@ async fn a_refusal_at_the_old_address_of_a_connected_node_is_no_death() {
         assert!(links.connection(&Peer::Node(NodeId(2)), ConnectionClass::Control, deadline).await.is_err());
         assert_eq!(links.is_down(NodeId(2)), is_down, "{addr}");
     }
+}
+
+/// Returns a connection of node 1, and the socket at the end of node 2.
+fn connection_to_a_socket(links: &Arc<Links>) -> (Arc<Conn>, DuplexStream) {
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let (own, peers) = (links.own_durable_seq.clone(), links.compressed_peers.clone());
+    let halves = tokio::io::split(near);
+    (Conn::start_compressing(identity(2), halves, Arc::new(Echo), own, Arc::default(), peers), far)
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_open_connection_compresses_only_while_its_peer_is_named() {
+    let links = links_to_an_echo();
+    let (conn, mut socket) = connection_to_a_socket(&links);
+    for named in [3, 2, 3] {
+        links.set_compressed_peers([identity(named).store].into());
+        let _call = conn.call(1, vec![0; 10_000].into()).unwrap();
+        let sent = socket.read(&mut vec![0; 1 << 16]).await.unwrap();
+        assert_eq!(sent < 10_000, named == 2, "{sent} bytes");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_compressed_call_arrives_in_fragments() {
+    let links = links_to_an_echo();
+    links.set_compressed_peers([identity(2).store].into());
+    let body: Bytes = (0..300_000_u32).flat_map(|number| (number / 9).to_le_bytes()).collect();
+    let (to, deadline) = (Peer::Node(NodeId(2)), Instant::now() + REMOVAL_GRACE);
+    assert!(links.call(&to, ConnectionClass::Main, 1, body.clone(), deadline).await == Ok(body));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_compressed_frame_ends_the_connection() {
+    let (conn, mut socket) = connection_to_a_socket(&links_to_an_echo());
+    let call = conn.call(1, "body".into()).unwrap();
+    let answer = Frame::Response { id: 1, body: vec![0; 10_000].into() };
+    let mut wire = Compressor::default().compress(&answer).unwrap().unwrap();
+    *wire.last_mut().unwrap() ^= 1;
+    socket.write_all(&wire).await.unwrap();
+    assert_eq!(call.await, Err(CallError::Broken));
+    assert!(conn.is_closed() && !conn.went_silent());
 }
