@@ -49,6 +49,7 @@ mod lost_splits;
 mod merger;
 mod merges;
 mod moves;
+mod near_traffic;
 mod net;
 mod net_model;
 mod node;
