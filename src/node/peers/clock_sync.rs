@@ -22,7 +22,11 @@ use tokio::{
 
 use super::reach;
 use crate::{
-    cluster::{consensus::group::Group, replica::ShardReplica},
+    cluster::{
+        consensus::group::Group,
+        peer::{ConnectionClass, Peer},
+        replica::ShardReplica,
+    },
     node::state::{Node, UNFIT_TRANSFER_TIMEOUT},
     runtime::clock::agreement::{MAX_ROUND_TRIP_MS, Voters},
 };
@@ -137,6 +141,12 @@ fn poll(node: &Arc<Node>, peer: NodeId, polls: &Arc<Mutex<Polls>>, news: &Arc<No
                 // Only the first agreement is urgent.
                 if node.host.clock().stamp().is_none() {
                     news.notify_one();
+                }
+                // A connection to a distant peer takes seconds. A new leader's first commit must not wait
+                // for that, so followers connect to each other beforehand.
+                if !node.host.clock().distance().is_zero() {
+                    let soon = Instant::now() + CLOCK_EXCHANGE_INTERVAL;
+                    let _ = node.links.connection(&Peer::Node(peer), ConnectionClass::Main, soon).await;
                 }
             }
             Err(_) => tracing::debug!(%peer, "no reply about the clock"),

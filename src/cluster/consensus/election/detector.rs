@@ -192,6 +192,8 @@ pub(super) struct FailureDetector {
     me: NodeId,
     /// Part of this node's state cannot be read.
     is_corrupted: bool,
+    /// See [`crate::runtime::distance::Distance`].
+    distance: Duration,
     last_tick: Option<Instant>,
     groups: BTreeMap<GroupId, GroupState>,
     received: BTreeMap<NodeId, ReceivedClaims>,
@@ -244,6 +246,11 @@ impl FailureDetector {
         self.is_corrupted = is_corrupted;
     }
 
+    /// Sets the round trip between the nodes.
+    pub(super) fn set_distance(&mut self, distance: Duration) {
+        self.distance = distance;
+    }
+
     /// Checks all groups, and returns those in which this replica is to campaign. `voters` is called only for
     /// groups without a leader.
     pub(super) fn tick(
@@ -280,6 +287,8 @@ impl FailureDetector {
             let is_last = self.is_corrupted && voters.len() > 1;
             let due = if is_last { due + CORRUPT_HANDICAP } else { due };
             let stagger = if state.is_starting { STARTUP_STAGGER } else { CAMPAIGN_STAGGER };
+            // The request for votes of one member reaches the next one before that is a candidate itself.
+            let stagger = stagger + self.distance / 2;
             // A rejected candidate retries after every member has had time to campaign.
             let round = stagger * u32::try_from(voters.len()).unwrap_or(u32::MAX);
             let may_retry = state.campaigned_at.is_none_or(|campaigned_at| now >= campaigned_at + round);

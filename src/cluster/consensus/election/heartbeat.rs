@@ -56,6 +56,11 @@ impl Heartbeats {
         self.detector.lock().set_me(me);
     }
 
+    /// Sets the round trip between the nodes.
+    pub(super) fn set_distance(&self, distance: Duration) {
+        self.detector.lock().set_distance(distance);
+    }
+
     /// Returns whether this replica may vote for `candidate` over its current leader.
     pub(super) fn allows_candidate(&self, group: &Group, candidate: NodeId) -> bool {
         let (voted_for, voters) = group.metrics(|metrics| (voted_for(&metrics.vote), voter_sets(metrics)));

@@ -37,7 +37,7 @@
 //! | TRANSFER_DRAIN_TIMEOUT | 1000 | for the entries in flight before a transfer   |                      |
 //! | TRANSFER_TIMEOUT       |  400 | for a transferee to be elected                | ELECTION_DURATION    |
 //!
-//! FAILOVER_STAGGER, CAMPAIGN_PAUSE and TRANSFER_TIMEOUT grow with the distance between the nodes
+//! The staggers, CAMPAIGN_PAUSE and TRANSFER_TIMEOUT grow with the distance between the nodes
 //! ([`crate::runtime::distance`]).
 
 mod campaign;

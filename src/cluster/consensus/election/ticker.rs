@@ -61,6 +61,7 @@ pub(crate) async fn run(groups: Weak<Groups>, links: Arc<Links>, heartbeats: Arc
         let Some(running) = groups.upgrade() else { return };
         let all: Vec<Arc<Group>> = running.read().values().cloned().collect();
         let Some(is_corrupted) = all.first().map(|group| group.store.is_corrupted()) else { continue };
+        heartbeats.set_distance(all[0].clock.distance());
         let get = |id: &GroupId| running.read().get(id).cloned();
         let replicas: Vec<ReplicaState> = all.iter().map(|group| replica_state(group)).collect();
         let changed_claims = claims(&all, &replicas, &heartbeats, &mut led);
