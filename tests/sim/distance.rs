@@ -15,13 +15,14 @@ use tokio::time::Instant;
 
 use super::{
     clients::TABLE,
+    disk::Crash,
     merger::nothing_is_left,
     net::NodeIndex,
-    regions::Regions,
+    regions::{FAR, RegionCut, Regions, WEST},
     requests::{self, drain, number, only_shard, spawn_on},
     run::HEAL_MS,
     safe_stops::is_safe,
-    scenario::{FOR_GOOD_MS, compact_all, leader, play, violation, write},
+    scenario::{FOR_GOOD_MS, compact_all, leader, play, play_cases, violation, write},
     world::{Failure, Spec, World},
 };
 
@@ -240,5 +241,45 @@ fn the_leader_of_the_coordinators_is_removed() {
             _ => Err("it still votes".to_owned()),
         };
         world.until("the coordinator leaves", HEAL_MS, |_| Ok(()), has_left)
+    });
+}
+
+/// Two distant candidates must not keep splitting the votes.
+#[test]
+fn a_lost_leader_is_replaced_within_a_request() {
+    play_cases("distant failover", 2, &spec(1), |world, case| {
+        rest(world)?;
+        let shard = only_shard(world);
+        let crash = if case % 2 == 0 { Crash::Killed } else { Crash::Unpowered };
+        world.crash(leader(world, shard)?, crash, FOR_GOOD_MS)?;
+        let began = world.now;
+        let is_led = |world: &World| world.leader(shard).map(drop).ok_or_else(|| "nobody leads".to_owned());
+        world.until("another replica leads", REQUEST_MS - 2 * ROUND_TRIP_MS, |_| Ok(()), is_led)?;
+        println!("{crash:?}: {} ms", world.now - began);
+        Ok(())
+    });
+}
+
+/// The home's leaders are cut off from the other regions, which elect new ones.
+#[test]
+fn the_home_gets_the_leaders_and_the_others_serve_without_it() {
+    play("distant home", 2, &spec(3), |world, _| {
+        rest(world)?;
+        world.request_home(0, &[FAR]);
+        let is_home = |world: &World| {
+            let mut shards = leaders(world).into_iter().filter(|(id, _)| *id != GroupId::COORDINATOR);
+            let is_home = shards.all(|(_, led)| led.is_some_and(|(place, _)| world.zone(place) == FAR));
+            if is_home { Ok(()) } else { Err(format!("{:?}", leaders(world))) }
+        };
+        world.until("the leaders are at home", HEAL_MS, |_| Ok(()), is_home)?;
+        world.set_region_cut(RegionCut::Whole(FAR), true);
+        world.ticks(REQUEST_MS)?;
+        for at in world.nodes_in(WEST) {
+            // An idle gateway learns only from a request that the old leader is silent.
+            let _ = requests::get(world, at, "row")?;
+            write(world, at, "row", at as u64)?;
+            expect_value(world, 0, at as u64)?;
+        }
+        Ok(())
     });
 }

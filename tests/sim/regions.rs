@@ -112,7 +112,6 @@ impl RegionCut {
     }
 }
 
-#[allow(dead_code, reason = "each scenario uses only some")]
 impl World {
     /// Returns the region of a node.
     pub(crate) fn zone(&self, place: NodeIndex) -> &'static str {

@@ -4,6 +4,7 @@ mod addresses;
 mod both_roles;
 mod coordinators;
 mod directories;
+mod distance;
 mod moves;
 mod plans;
 mod recovery;
