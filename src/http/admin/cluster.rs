@@ -125,12 +125,17 @@ pub(crate) async fn nodes(call: Call) -> Result<Response, Problem> {
     if let Some(dialed) = Dialed::of_request(&call.parts.headers, false) {
         urls.retain(|_, url| dialed.may_reach(url));
     }
-    let workers = map.workers.values().map(|worker| &worker.addr);
+    let workers = map.workers.values().map(|worker| (&worker.addr, worker.zone.clone()));
     let others = map.coordinators.iter().filter(|(node, _)| !map.workers.contains_key(node));
-    let addrs = workers.chain(others.map(|(_, coordinator)| &coordinator.addr));
-    let mut list =
-        NodeList::new(addrs.map(|addr| ListedNode::new(addr.clone(), urls.remove(addr))).collect());
+    let nodes =
+        workers.chain(others.map(|(_, coordinator)| (&coordinator.addr, None))).map(|(addr, zone)| {
+            let mut node = ListedNode::new(addr.clone(), urls.remove(addr));
+            node.zone = zone;
+            node
+        });
+    let mut list = NodeList::new(nodes.collect());
     list.cluster = Some(map.cluster);
+    list.zone = call.backend().router().and_then(|router| map.workers.get(&router.me())?.zone.clone());
     response::json(&list)
 }
 

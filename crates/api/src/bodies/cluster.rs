@@ -192,12 +192,16 @@ pub struct NodeList {
     /// The cluster's id. Send it to these nodes in the header `Quoring-Cluster`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterId>,
+    /// The zone of the worker that answers, if it has one. A client may know that worker by another address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub zone: Option<String>,
 }
 
 impl NodeList {
     /// Lists these nodes.
     pub fn new(nodes: Vec<ListedNode>) -> Self {
-        Self { nodes, cluster: None }
+        Self { nodes, cluster: None, zone: None }
     }
 }
 
@@ -211,11 +215,15 @@ pub struct ListedNode {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
     pub url: Option<String>,
+    /// Its zone, if it is a worker that has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub zone: Option<String>,
 }
 
 impl ListedNode {
     /// Names a node.
     pub fn new(addr: String, url: Option<String>) -> Self {
-        Self { addr, url }
+        Self { addr, url, zone: None }
     }
 }
