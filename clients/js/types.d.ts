@@ -105,6 +105,8 @@ export interface ConnectOptions {
    * hop. A token needs the right `cluster: read`.
    */
   straightToLeaders?: boolean;
+  /** The zone whose nodes the client uses while one of them is ready. An empty name stands for no zone. */
+  zone?: string;
   /** The bytes of the largest value, as the cluster's setting has it. The default is 8 MiB. */
   maxValue?: number;
   /** How many calls are under way at once, while the others wait. As many waits keep a connection. Default: 64. */
@@ -568,7 +570,7 @@ export interface Client {
 
 /**
  * Returns a client of the cluster that these nodes belong to. In Node, the defaults come from `QUORING_SERVER`,
- * `QUORING_TOKEN` and `QUORING_CA`. In a browser, the default server is the page's origin.
+ * `QUORING_TOKEN`, `QUORING_CA` and `QUORING_ZONE`. In a browser, the default server is the page's origin.
  */
 export function connect(servers?: string | URL | readonly (string | URL)[], options?: ConnectOptions): Client;
 

@@ -53,13 +53,14 @@ class Node:
         self.process: subprocess.Popen[bytes] | None = None
         # A firewall can tell nodes apart by their groups.
         self.group: int | None = None
+        self.zone: str | None = None
         self._cluster = cluster
 
     def start(self) -> None:
         cluster = self._cluster
         peers = ",".join(f"127.0.0.1:{node.port}" for node in cluster.nodes)
         command = [cluster.binary, "serve", str(self.port), f"node-{self.port}", "--peers", peers, "--threads", "1"]
-        command += cluster.flags
+        command += cluster.flags + (["--zone", self.zone] if self.zone else [])
         with open(cluster.dir / f"{self.port}.log", "ab") as log:
             self.process = subprocess.Popen(
                 dying_with_caller(command), cwd=cluster.dir, stdout=log, stderr=log, group=self.group
@@ -108,7 +109,13 @@ class Node:
 
 class Cluster:
     def __init__(
-        self, *, has_tls: bool = False, partitioner: str = "xxh3", shards: int = 3, flags: Sequence[str] = ()
+        self,
+        *,
+        has_tls: bool = False,
+        partitioner: str = "xxh3",
+        shards: int = 3,
+        flags: Sequence[str] = (),
+        zones: Sequence[str] = (),
     ) -> None:
         self.binary = os.environ["CLIENTS_QUORING"]
         self.dir = Path(tempfile.mkdtemp(prefix="quoring-clients-"))
@@ -121,6 +128,8 @@ class Cluster:
         while len(ports) < 3:
             ports.add(free_port())
         self.nodes = [Node(self, port) for port in ports]
+        for node, zone in zip(self.nodes, zones, strict=False):
+            node.zone = zone
         self.urls = [node.url for node in self.nodes]
         settings = f'[cluster]\nshards = {shards}\nauto_shards = false\nping_interval = "500ms"\n'
         settings += f'disk_reserve = "64MiB"\npartitioner = "{partitioner}"\n'

@@ -19,6 +19,7 @@ import { Notifier, now } from "./time.js";
 import { Token } from "./token.js";
 import { Lines } from "./turns.js";
 import { decode, parse } from "./values.js";
+import { CHECK_MS, Zone } from "./zone.js";
 
 /** @typedef {import("./failures.js").Answer} Answer */
 /** @typedef {Record<string, string | number | bigint | null | undefined>} Query */
@@ -67,7 +68,7 @@ const MAX_DOUBTED_KEYS = 256;
 /** Well above the largest page of a list. */
 const MAX_ANSWER_BYTES = 256 << 20;
 const LIMITS = ["timeout", "heartbeat", "maxValue", "maxConnections"];
-const OPTIONS = ["token", ...LIMITS, "discover", "straightToLeaders", "onWarning", "fetch"];
+const OPTIONS = ["token", ...LIMITS, "discover", "straightToLeaders", "zone", "onWarning", "fetch"];
 
 /** @type {typeof fetch} */
 const globalFetch = (url, init) => fetch(url, init);
@@ -128,6 +129,8 @@ export class Connection {
   lines = new Lines();
   /** The calls of `transact` that have not ended. */
   functions = 0;
+  /** @type {Zone | undefined} */
+  zone;
   #time = new ClusterTime();
   #births = new KeptBirths();
   #closing = new Notifier();
@@ -163,10 +166,19 @@ export class Connection {
     this.#onWarning = checks.callback(rest.onWarning ?? warn, "onWarning");
     this.nodes = this.seeds.map((url) => new Node(url, this.#send));
     this.current = this.nodes[0];
-    const { straightToLeaders = false } = rest;
+    const { straightToLeaders = false, zone = "" } = rest;
     if (checks.flag(straightToLeaders, "straightToLeaders")) {
       this.#leaders = new Leaders(
         (node) => this.#attempt(node, { method: "GET", path: "/ring/led", isHint: true }, Infinity, REFRESH_MS),
+        (message) => this.warn(message),
+      );
+    }
+    if (checks.text(zone, "zone")) {
+      /** @type {(node: Node, path: string) => Promise<Answer>} */
+      const ask = (node, path) => this.#attempt(node, { method: "GET", path, isHint: true }, Infinity, CHECK_MS);
+      this.zone = new Zone(
+        zone,
+        { list: (node) => ask(node, "/nodes").then(jsonOf), ready: (node) => ask(node, "/readyz") },
         (message) => this.warn(message),
       );
     }
@@ -216,6 +228,8 @@ export class Connection {
       const usable = this.nodes.filter((node) => node === this.current || node.foreignUntil <= now());
       this.current = usable.reduce((best, other) => (other.silentAt < best.silentAt ? other : best));
     }
+    const fit = this.zone?.fit(this.nodes);
+    if (fit?.length && !fit.includes(this.current)) this.current = fit[0];
     return this.current;
   }
 
@@ -408,7 +422,10 @@ export class Connection {
     const deadline = Math.max(began, waitsUntil ?? 0) + timeoutMs;
     const isRepeatable = !isWrite || request.key !== undefined;
     const limitMs = isRepeatable ? (patienceMs ?? timeoutMs / 2) : timeoutMs;
-    const leader = this.#leaders?.find(this.nodes, request);
+    if (this.zone) await this.zone.follow(this.nodes, timeoutMs, signal);
+    // A fit node of the client's zone takes precedence over a leader elsewhere.
+    const fit = this.#leaders && this.zone?.fit(this.nodes);
+    const leader = this.#leaders?.find(fit?.length ? fit : this.nodes, request);
     let node = leader ?? this.firstNode();
     /** @type {[Schedule?, Failure?]} */
     let [schedule, reported] = [];
@@ -492,11 +509,12 @@ export class Connection {
    * @type {(schedule: Schedule, node: Node, failure: Failure) => [Node, number]}
    */
   passOver(schedule, node, failure) {
-    const next = schedule.next(this.nodes, node, failure);
+    const next = schedule.next(this.nodes, node, failure, (other) => this.zone?.rank(other) ?? 0);
     if (failure.remedy !== "slow") {
       // The node may come back as part of a restored cluster.
       this.#discoveryAt = Math.min(this.#discoveryAt, this.#discoveredAt + failures.SILENT_PAUSE_MS);
       this.#leaders?.forget(node);
+      this.zone?.noteFailure(node, this.nodes);
     }
     if (this.current === node) this.#keepUsing(next[0]);
     return next;

@@ -180,10 +180,11 @@ export class Schedule {
   }
 
   /**
-   * Notes a failure, and returns the node that may be asked soonest, with that time. It may be endless.
-   * @type {(nodes: Node[], failed: Node, failure: Failure) => [Node, number]}
+   * Notes a failure, and returns the node that may be asked soonest, with that time. It may be endless. `rank`
+   * decides among equals.
+   * @type {(nodes: Node[], failed: Node, failure: Failure, rank?: (node: Node) => number) => [Node, number]}
    */
-  next(nodes, failed, { remedy, retryAfterMs }) {
+  next(nodes, failed, { remedy, retryAfterMs }, rank = () => 0) {
     const [at, rounds] = [now(), Math.floor(this.#failures++ / nodes.length)];
     // Clients that have failed together must not return together.
     const pauseMs = retryAfterMs + Math.min(MAX_PAUSE_MS, FIRST_PAUSE_MS * 2 ** rounds) * (0.5 + Math.random() / 2);
@@ -199,7 +200,7 @@ export class Schedule {
       return Math.max(this.#notBefore.get(node) ?? 0, isSilent ? node.silentAt + SILENT_PAUSE_MS : 0, at);
     };
     const first = Math.max(nodes.indexOf(failed), 0);
-    const inTurn = [...nodes.slice(first), ...nodes.slice(0, first)];
+    const inTurn = [...nodes.slice(first), ...nodes.slice(0, first)].sort((one, other) => rank(one) - rank(other));
     const node = inTurn.reduce((best, other) => (earliest(other) < earliest(best) ? other : best));
     return [node, earliest(node)];
   }

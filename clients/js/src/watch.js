@@ -65,6 +65,11 @@ class Delivery {
     return this.#ready.length > 0;
   }
 
+  /** Whether another connection would go on without a reset. */
+  get canResume() {
+    return Boolean(this.resumeAt) && !this.#isAhead;
+  }
+
   peek() {
     return this.#ready.at(this.#taken);
   }
@@ -201,12 +206,30 @@ export class Watch {
   }
 
   #advance() {
-    this.#advancing ??= (this.#link ? this.#read(this.#link) : this.#connect())
+    const { zone } = this.#connection;
+    const proceed = () => (this.#link ? this.#read(this.#link) : this.#connect());
+    this.#advancing ??= (zone ? this.#follow(zone).then(proceed) : proceed())
       .catch((thrown) => this.#fail(thrown))
       .finally(() => {
         this.#advancing = null;
       });
     return this.#advancing;
+  }
+
+  /**
+   * Lets the watch begin in the client's zone, or return there. It moves only from a position, so it neither loses nor
+   * repeats an event. After a failure, the schedule chooses the node instead.
+   * @param {import("./zone.js").Zone} zone
+   */
+  async #follow(zone) {
+    const connection = this.#connection;
+    await zone.follow(connection.nodes, connection.timeoutMs, this.#closing.signal);
+    const moves = this.#link
+      ? this.#link.isSynced && this.#delivery.canResume && zone.callsBack(this.#node, connection.nodes)
+      : this.#troubledSince === null;
+    if (!moves) return;
+    this.#disconnect();
+    [this.#schedule, this.#node, this.#notBefore] = [new Schedule(MAX_BACKGROUND_REST_MS), connection.firstNode(), 0];
   }
 
   async #connect() {

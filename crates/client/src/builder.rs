@@ -51,6 +51,7 @@ pub struct Builder {
     connect_timeout: Duration,
     max_connections: usize,
     straight_to_leaders: bool,
+    zone: String,
 }
 
 /// Why a client cannot be built.
@@ -99,17 +100,22 @@ impl Client {
             connect_timeout: Options::default().connect_timeout,
             max_connections: DEFAULT_CONNECTIONS,
             straight_to_leaders: false,
+            zone: String::new(),
         }
     }
 
     /// Begins a client by the variables of the command line: `QUORING_SERVER` (URLs with commas between them,
-    /// by default `http://127.0.0.1:7001`), `QUORING_TOKEN` and `QUORING_CA`.
+    /// by default `http://127.0.0.1:7001`), `QUORING_TOKEN` and `QUORING_CA`. `QUORING_ZONE` names a
+    /// [zone](Builder::zone).
     pub fn from_env() -> Builder {
         let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
         let servers = variable("QUORING_SERVER").unwrap_or_else(|| DEFAULT_SERVER.into());
         let mut builder = Self::builder(servers.to_string_lossy().split(','));
         if let Some(secret) = variable("QUORING_TOKEN") {
             builder = builder.token(secret.to_string_lossy());
+        }
+        if let Some(name) = variable("QUORING_ZONE") {
+            builder = builder.zone(name.to_string_lossy());
         }
         if builder.servers.iter().flatten().any(Server::is_secure) {
             builder.ca_file = variable("QUORING_CA").map(PathBuf::from);
@@ -178,6 +184,13 @@ impl Builder {
         Self { straight_to_leaders: true, ..self }
     }
 
+    /// Prefers the servers of a zone. Calls and watches use other servers only while none of that zone is
+    /// ready, and then return. Name the zone's workers as servers, or [discover](Client::discover) them. An
+    /// unknown zone causes only a warning, and an empty name stands for no zone.
+    pub fn zone(self, name: impl Into<String>) -> Self {
+        Self { zone: name.into(), ..self }
+    }
+
     /// Reads the files and returns the client. The first call opens a connection; [`Client::ready`] is one
     /// that only waits for the cluster.
     pub fn build(self) -> Result<Client, BuildError> {
@@ -192,8 +205,9 @@ impl Builder {
         }
         let tls = Some(self.tls(&servers)?);
         let options = Options { timeout, connect_timeout, tls, ..Options::default() };
-        let mut client =
-            Client::bounded(servers, &options, self.max_connections).with_retries(attempt_timeout);
+        let mut client = Client::bounded(servers, &options, self.max_connections)
+            .with_retries(attempt_timeout)
+            .in_zone(&self.zone);
         client = match self.token_file {
             Some(path) => {
                 let read = move || text::read(&path, MAX_TOKEN_FILE_BYTES).ok()?.parse::<Secret>().ok();

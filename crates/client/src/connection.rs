@@ -34,6 +34,7 @@ use super::{
     turns::Lines,
     types::Secret,
     url::{Path, TOO_LONG_PATH},
+    zone::Zone,
 };
 
 /// A longer timeout counts as this one, so that a deadline cannot overflow.
@@ -85,6 +86,8 @@ pub struct Client {
     pub(super) session: Option<Arc<consistency::State>>,
     /// Set for a client that goes straight to leaders.
     pub(super) leaders: Option<Arc<Leaders>>,
+    /// Set for a client that prefers a zone.
+    pub(super) zone: Option<Arc<Zone>>,
     /// Set for a client that probes a server which keeps it waiting.
     pub(super) liveness: Option<Arc<Liveness>>,
     /// Set for a client that has discovered addresses.
@@ -148,6 +151,7 @@ impl Client {
             consistency: None,
             session: None,
             leaders: None,
+            zone: None,
             liveness: None,
             identity: None,
             births: Arc::default(),
@@ -217,7 +221,7 @@ impl Client {
         self.among(vec![server], timeout)
     }
 
-    /// Returns a client of other servers, which neither goes to leaders nor probes.
+    /// Returns a client of other servers, which neither goes to leaders, nor prefers a zone, nor probes.
     pub(super) fn among(&self, servers: Vec<Server>, timeout: Duration) -> Client {
         let shared = Shared {
             pools: Arc::clone(&self.shared.pools),
@@ -226,7 +230,12 @@ impl Client {
             renewed: Notify::new(),
             slots: Slots::default(),
         };
-        Self { shared: Arc::new(shared), timeout, leaders: None, liveness: None, ..self.clone() }
+        Self { shared: Arc::new(shared), timeout, leaders: None, zone: None, liveness: None, ..self.clone() }
+    }
+
+    /// Returns a client that prefers the servers of a zone.
+    pub(super) fn in_zone(self, name: &str) -> Self {
+        Self { zone: Zone::new(name, self.servers().len()), ..self }
     }
 
     /// Returns a client that leaves a server as soon as it fails a probe.
@@ -236,7 +245,7 @@ impl Client {
 
     /// Returns the server that is tried first.
     pub fn server(&self) -> &Server {
-        &self.shared.servers[self.shared.current.load(Relaxed)]
+        &self.shared.servers[self.current()]
     }
 
     /// Returns all servers.
@@ -281,8 +290,10 @@ impl Client {
         Self { consistency: None, session: None, ..self.clone() }
     }
 
+    /// Returns the index of the server that is tried first.
     pub(super) fn current(&self) -> usize {
-        self.shared.current.load(Relaxed)
+        let last = self.shared.current.load(Relaxed);
+        self.zone.as_ref().and_then(|zone| zone.fit_from(last)).unwrap_or(last)
     }
 
     pub(super) fn set_current(&self, index: usize) {

@@ -73,6 +73,9 @@ impl Client {
         let mut client = self.probing_among([&given[..], &discovered].concat());
         client.identity = Some(Arc::new(Identity::new(given, discovered, named.or(known))));
         client.set_current(asker.current());
+        if let Some(zone) = &self.zone {
+            client = client.in_zone(&zone.name);
+        }
         Ok(if self.leaders.is_some() { client.straight_to_leaders() } else { client })
     }
 

@@ -227,7 +227,9 @@ impl Keeper {
     /// because a slow cluster looks like a server that hangs. Returns whether the lease was renewed.
     async fn renew(&self, safe_until: Instant) -> bool {
         let gap = LONGEST_ATTEMPT_GAP.min(self.ttl / ATTEMPTS_PER_TTL);
-        let (mut index, mut next, mut pause) = (self.client.current(), Instant::now(), FIRST_PAUSE);
+        self.client.follow_zone().await;
+        let first = self.client.current();
+        let (mut index, mut next, mut pause) = (first, Instant::now(), FIRST_PAUSE);
         let (mut attempts, mut refused_since) = (JoinSet::new(), None);
         loop {
             let (answered, result) = tokio::select! {
@@ -242,6 +244,9 @@ impl Keeper {
             };
             match result {
                 Ok(sent) => {
+                    if answered != first {
+                        self.client.note_failure_in_zone(first);
+                    }
                     self.client.note_renewal(answered);
                     // The owner may have been told of the loss a moment ago.
                     self.status.send_modify(|status| {

@@ -144,6 +144,8 @@ mod url;
 mod value;
 mod wait;
 mod walk;
+mod zone;
+mod zone_checks;
 
 #[doc(no_inline)]
 pub use {bytes::Bytes, http, http::StatusCode, rustls, serde_json};

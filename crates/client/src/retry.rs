@@ -15,6 +15,7 @@ use super::{
     error::Remedy,
     gate::Caller,
     leaders::{Destination, Leaders, REFRESH_INTERVAL},
+    zone::Rank,
 };
 
 /// The pause before a server is asked for the second time. It doubles with each round over the servers.
@@ -48,6 +49,7 @@ impl Client {
         let is_repeatable = !is_write || request.is_idempotent();
         // Nothing is gained by leaving a server if no other one may be asked afterwards.
         let patience = if is_repeatable { attempt_timeout } else { timeout };
+        self.follow_zone().await;
         let leader = self.leader_of(&request);
         let mut schedule =
             Schedule::new(leader.unwrap_or_else(|| self.current()), servers.len(), caller.began);
@@ -79,6 +81,7 @@ impl Client {
                 if let Some(leaders) = &self.leaders {
                     leaders.forget(schedule.index);
                 }
+                self.note_failure_in_zone(schedule.index);
             }
             if remedy == Remedy::None {
                 permit.served();
@@ -95,7 +98,9 @@ impl Client {
             let weight = |error: &Error| (error.is_too_large(), error.status().is_some());
             let error = reported.take().filter(|earlier| weight(earlier) > weight(&error)).unwrap_or(error);
             let latest = last_start.min(deadline - needed);
-            let Some(at) = schedule.next(remedy, asked, now).filter(|at| *at < latest) else {
+            let Some(at) =
+                schedule.next(remedy, asked, now, |server| self.rank(server)).filter(|at| *at < latest)
+            else {
                 return Err(error.with_outcome(outcome));
             };
             if at > now {
@@ -113,14 +118,15 @@ impl Client {
         }
     }
 
-    /// Returns the server that is known to lead a request's shard, and asks those whose answer is due.
+    /// Returns the server that is known to lead a request's shard, and asks those whose answer is due. A
+    /// fit server of the client's zone takes precedence over a leader elsewhere.
     fn leader_of(&self, request: &Request) -> Option<usize> {
         let leaders = self.leaders.as_ref().filter(|_| self.servers().len() > 1)?;
         let destination = Destination::of(request)?;
-        for server in leaders.take_due() {
+        for server in leaders.take_due().into_iter().filter(|&server| self.is_preferred(server)) {
             tokio::spawn(self.detached().ask_for_arcs(server, Arc::clone(leaders)));
         }
-        leaders.find(&destination)
+        leaders.find(&destination).filter(|&server| self.is_preferred(server))
     }
 
     async fn ask_for_arcs(self, server: usize, leaders: Arc<Leaders>) {
@@ -166,12 +172,16 @@ impl Rotation {
     }
 
     /// Records that the present server has failed, and returns whether another attempt may succeed.
-    pub(super) fn advance(&mut self, error: &Error, remedy: Remedy) -> bool {
+    pub(super) fn advance(&mut self, client: &Client, error: &Error, remedy: Remedy) -> bool {
         if remedy == Remedy::None {
             return false;
         }
         let asked = error.retry_after().unwrap_or_default().min(RETRY_WINDOW);
-        let Some(at) = self.schedule.next(remedy, asked, Instant::now()) else { return false };
+        if remedy != Remedy::SlowDown {
+            client.note_failure_in_zone(self.schedule.index);
+        }
+        let next = self.schedule.next(remedy, asked, Instant::now(), |server| client.rank(server));
+        let Some(at) = next else { return false };
         self.not_before = at;
         true
     }
@@ -194,8 +204,14 @@ impl Schedule {
     }
 
     /// Records a failure, for which the server has `asked` for a pause. Moves to the server that may be asked
-    /// soonest, and returns that time.
-    fn next(&mut self, remedy: Remedy, asked: Duration, now: Instant) -> Option<Instant> {
+    /// soonest, and returns that time. `rank` decides among equals.
+    fn next(
+        &mut self,
+        remedy: Remedy,
+        asked: Duration,
+        now: Instant,
+        rank: impl Fn(usize) -> Rank,
+    ) -> Option<Instant> {
         self.not_before.resize(self.count, Some(self.began));
         let round = (self.failures / self.count).min(16);
         self.failures += 1;
@@ -209,7 +225,7 @@ impl Schedule {
         }
         let in_turn = (0..self.count).map(|step| (self.index + step) % self.count);
         let open = in_turn.filter_map(|index| Some((index, self.not_before[index]?)));
-        let (index, at) = open.min_by_key(|(_, at)| *at)?;
+        let (index, at) = open.min_by_key(|&(index, at)| (at, rank(index)))?;
         self.index = index;
         Some(at.max(now))
     }
@@ -225,7 +241,7 @@ mod tests {
         let mut schedule = Schedule::new(1, 3, now);
         let (mut asked, mut longest) = (Vec::new(), Duration::ZERO);
         for _ in 0..300 {
-            let at = schedule.next(Remedy::RestServer, Duration::ZERO, now).unwrap();
+            let at = schedule.next(Remedy::RestServer, Duration::ZERO, now, |_| Rank::Other).unwrap();
             assert!(at == now || asked.len() >= 2, "an untried server needs no pause");
             asked.push(schedule.index);
             (longest, now) = (longest.max(at - now), at);

@@ -43,6 +43,7 @@ impl Wait {
     ) -> Result<Response, Error> {
         let (client, pool) = (&self.client, self.client.pool());
         let deadline = self.until + client.timeout();
+        client.follow_zone().await;
         let (mut rotation, mut outcome) = (Rotation::new(client), Outcome::None);
         loop {
             self.sent = Instant::now();
@@ -73,7 +74,7 @@ impl Wait {
             if is_write && error.may_have_been_applied() {
                 outcome = Outcome::Unknown;
             }
-            if !rotation.advance(&error, error.remedy()) || rotation.not_before() >= deadline {
+            if !rotation.advance(client, &error, error.remedy()) || rotation.not_before() >= deadline {
                 return Err(error.with_outcome(outcome));
             }
             sleep_until(rotation.not_before()).await;

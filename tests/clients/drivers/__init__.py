@@ -3,7 +3,8 @@
 A command has a `call` and its arguments. An answer has a `result`, or else an `error` and a `text`. Versions, tokens
 and sums are decimal strings. In a value, each character stands for a byte. Times are seconds.
 
-    connect     servers (or else the variables), timeout, token_file, discover, max_connections; it ends the last client
+    connect     servers (or else the variables), timeout, token_file, discover, zone, max_connections;
+                it ends the last client
     get, put, delete, add, swap
     get_many    keys: returns a list of value or null
     list        prefix, and perhaps limit, after and reverse: returns the keys

@@ -68,11 +68,11 @@ async function takeSteps(tx, steps, run) {
 }
 
 const calls = {
-  async connect({ servers, timeout, token_file: tokenFile, discover, ...rest }) {
+  async connect({ servers, timeout, token_file: tokenFile, discover, zone, ...rest }) {
     const { straight_to_leaders: straightToLeaders, max_connections: maxConnections } = rest;
     await db?.close();
     [db, observer, server] = [null, null, servers?.[0]];
-    db = connect(servers, { timeout: timeout * 1000, tokenFile, discover, straightToLeaders, maxConnections });
+    db = connect(servers, { timeout: timeout * 1000, tokenFile, discover, straightToLeaders, zone, maxConnections });
     if (discover) await db.nodes();
   },
   skew({ seconds }) {

@@ -28,6 +28,7 @@ export function connect(servers = process.env.QUORING_SERVER || DEFAULT_SERVER, 
     rest.token = () => readText(tokenFile);
   }
   rest.token ??= process.env.QUORING_TOKEN || undefined;
+  if (rest.zone === undefined) rest.zone = process.env.QUORING_ZONE;
   const plain = urls.find((url) => url.startsWith("http:"));
   if (plain && (ca || cert || key)) {
     throw new TypeError(`${plain} would be reached without TLS; write its URL with https://`);

@@ -256,6 +256,7 @@ class Client(_Entered[AsyncClient]):
         heartbeat: Duration = 2,
         discover: bool = False,
         straight_to_leaders: bool = False,
+        zone: str | None = None,
         max_value: int = 8 << 20,
         max_connections: int = 64,
     ) -> None:
@@ -270,6 +271,7 @@ class Client(_Entered[AsyncClient]):
             heartbeat=heartbeat,
             discover=discover,
             straight_to_leaders=straight_to_leaders,
+            zone=zone,
             max_value=max_value,
             max_connections=max_connections,
         )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 import copy
 import math
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import Self, TypeVar, overload
 
@@ -50,6 +51,8 @@ class AsyncClient(Lists):
         discover: Whether to learn the other nodes from the cluster, once a minute.
         straight_to_leaders: Whether a transaction, or a request for a cell or a row, begins at the node that leads its
             shard, which saves a hop. A token needs the right `cluster: read`.
+        zone: The zone whose nodes the client uses while one of them is ready. The default is `$QUORING_ZONE`, and an
+            empty name stands for no zone.
         max_value: The bytes of the largest value, as the cluster's setting has it.
         max_connections: How many calls are under way at once, while the others wait. As many waits keep a connection.
     """
@@ -67,6 +70,7 @@ class AsyncClient(Lists):
         heartbeat: Duration = 2,
         discover: bool = False,
         straight_to_leaders: bool = False,
+        zone: str | None = None,
         max_value: int = 8 << 20,
         max_connections: int = 64,
     ) -> None:
@@ -82,6 +86,7 @@ class AsyncClient(Lists):
             _checks.flag(discover, "discover"),
             _checks.flag(straight_to_leaders, "straight_to_leaders"),
             _checks.integer(max_connections, "max_connections", 1, 65_535),
+            os.environ.get("QUORING_ZONE", "") if zone is None else _checks.string(zone, "zone"),
         )
         self._freshness = {}
         self._session = None

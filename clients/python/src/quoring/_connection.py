@@ -44,6 +44,7 @@ from ._process import pass_on_interruption, process
 from ._runtime import CONNECT_SECONDS, Home, NoAnswer, Response, Runtime, clock
 from ._slots import SLOT_HEADER, Slot, Slots
 from ._turns import Lines
+from ._zone import CHECK_SECONDS, Rank, Zone
 from .errors import ForeignAnswer, OutcomeUnknown, QuoringError, Unavailable
 
 log = logging.getLogger("quoring")
@@ -144,6 +145,7 @@ class Connection:
         discovers: bool,
         finds_leaders: bool,
         max_connections: int,
+        zone: str,
     ) -> None:
         self.runtime = runtime
         self.token = token
@@ -169,6 +171,7 @@ class Connection:
         self._leaders = Leaders(runtime) if finds_leaders else None
         self._discovered_at = -math.inf if discovers else math.inf
         self._cluster: str | None = None
+        self._zone_name = zone
         self._places = {"call": max_connections, "wait": max_connections, **LANE_PLACES}
         self._home: Home = (process(), None)
         self._furnish(urls)
@@ -180,6 +183,7 @@ class Connection:
         """Makes all that belongs to one process and one event loop."""
         self.nodes = [self._node(url) for url in urls]
         self.current = self.nodes[0]
+        self.zone = Zone(self.runtime, self._zone_name, self._ask_in_check) if self._zone_name else None
         self._lanes = {lane: Gate(self.runtime, places) for lane, places in self._places.items()}
         self._turns: weakref.WeakKeyDictionary[object, Gate] = weakref.WeakKeyDictionary()
         self.lines = Lines(self.runtime)
@@ -238,6 +242,8 @@ class Connection:
             self._cancel_discovery()
             if self._leaders:
                 self._leaders.close(self.nodes)
+            if self.zone:
+                self.zone.close(self.nodes)
             for node in self.nodes:
                 await node.close(deadline - clock())
 
@@ -377,6 +383,8 @@ class Connection:
         deadline = max(began, request.waits_until or 0) + timeout
         is_repeatable = not request.is_write or "Idempotency-Key" in request.headers
         limit = (patience or timeout / 2) if is_repeatable else timeout
+        if self.zone and not self.is_closed:
+            await self.zone.follow(self.nodes, timeout)
         leader = self._leader_of(request)
         node, schedule, reported = leader or self.first_node(), None, None
         if self._doubted and request.headers.get("Idempotency-Key") in self._doubted:
@@ -459,16 +467,23 @@ class Connection:
         if self._leaders is None or len(self.nodes) < 2 or self.is_closed:
             return None
         locate = request.locate or locator_of(request.path, request.query)
-        return None if locate is None else self._leaders.find(self.nodes, locate, self._ask_for_arcs)
+        # A fit node of the client's zone takes precedence over a leader elsewhere.
+        nodes = (self.zone and self.zone.fit(self.nodes)) or self.nodes
+        return None if locate is None else self._leaders.find(nodes, locate, self._ask_for_arcs)
 
     async def _ask_for_arcs(self, node: Node) -> Response:
         return await self._attempt(node, Request("GET", "/ring/led"), math.inf, REFRESH_SECONDS)
+
+    async def _ask_in_check(self, node: Node, path: str) -> Response:
+        return await self._attempt(node, Request("GET", path), math.inf, CHECK_SECONDS)
 
     def first_node(self) -> Node:
         """Returns the node that a call begins with. The calls that have found it silent may have been cancelled."""
         node = self.current
         if node.silent_at > node.heard_at:
             self.current = node = min(self.nodes, key=lambda other: (other.foreign_until > clock(), other.silent_at))
+        if self.zone and self.zone.rank(node) is not Rank.FIT:
+            self.current = node = next(iter(self.zone.fit(self.nodes)), node)
         return node
 
     async def call(self, request: Request, timeout: float | None = None, patience: float | None = None) -> Response:
@@ -495,12 +510,14 @@ class Connection:
 
     def pass_over(self, schedule: Schedule, node: Node, failure: Failure) -> tuple[Node, float]:
         """Returns the node to ask after a failure, and when. Other calls begin there, too."""
-        following, at = schedule.next(self.nodes, node, failure)
+        following, at = schedule.next(self.nodes, node, failure, self.zone.rank if self.zone else None)
         if failure.remedy is not Remedy.SLOW_DOWN:
             # The node may come back as part of a restored cluster.
             self._discovery_at = min(self._discovery_at, self._discovered_at + _failures.SILENT_PAUSE_SECONDS)
             if self._leaders:
                 self._leaders.forget(node)
+            if self.zone:
+                self.zone.note_failure(node, self.nodes)
         if self.current is node:
             self._keep_using(following)
         return following, at

@@ -6,6 +6,7 @@ import enum
 import json
 import random
 import re
+from collections.abc import Callable
 
 from . import errors
 from ._nodes import Node
@@ -129,8 +130,13 @@ class Schedule:
         self._not_before: dict[Node, float] = {}
         self._failures = 0
 
-    def next(self, nodes: list[Node], failed: Node, failure: Failure) -> tuple[Node, float]:
-        """Notes a failure, and returns the node that may be asked soonest, with that time. It may be endless."""
+    def next(
+        self, nodes: list[Node], failed: Node, failure: Failure, rank: Callable[[Node], int] | None = None
+    ) -> tuple[Node, float]:
+        """Notes a failure, and returns the node that may be asked soonest, with that time. It may be endless.
+
+        `rank` decides among equals.
+        """
         now, rounds = clock(), min(self._failures // len(nodes), 16)
         self._failures += 1
         # Clients that have failed together must not return together.
@@ -150,5 +156,5 @@ class Schedule:
             return max(self._not_before.get(node, 0), node.silent_at + SILENT_PAUSE_SECONDS if is_silent else 0, now)
 
         first = nodes.index(failed) if failed in nodes else 0
-        node = min(nodes[first:] + nodes[:first], key=earliest)
+        node = min(nodes[first:] + nodes[:first], key=lambda node: (earliest(node), rank(node) if rank else 0))
         return node, earliest(node)

@@ -23,6 +23,7 @@ from ._nodes import PROBE_DELAY_SECONDS, Node
 from ._process import pass_on_interruption
 from ._runtime import READ_BYTES, NoAnswer, Response, Stream, clock
 from ._values import Event, expiry_in, value_in
+from ._zone import Zone
 from .errors import QuoringError
 
 MAX_HELD_BYTES = 64 << 20
@@ -53,6 +54,10 @@ class _Delivery:
         self._held_bytes = 0
         self._is_ahead = False
         """Whether events have passed that no position covers."""
+
+    def can_resume(self) -> bool:
+        """Returns whether another connection would go on without a reset."""
+        return bool(self.resume_at) and not self._is_ahead
 
     def receive(self, step: Step, size: int) -> None:
         if step.event or step.position:
@@ -183,7 +188,25 @@ class AsyncWatch(Shared):
         finally:
             turn.leave(ticket)
 
+    async def _follow(self, zone: Zone) -> None:
+        """Lets the watch begin in the client's zone, or return there.
+
+        It moves only from a position, so it neither loses nor repeats an event. After a failure, the schedule chooses
+        the node instead.
+        """
+        connection = self._connection
+        await zone.follow(connection.nodes, connection.timeout)
+        if link := self._link:
+            moves = link.is_synced and self._delivery.can_resume() and zone.calls_back(link.node, connection.nodes)
+        else:
+            moves = self._troubled_since is None
+        if moves:
+            self._disconnect()
+            self._schedule, self._next = Schedule(MAX_BACKGROUND_REST_SECONDS), (connection.first_node(), 0.0)
+
     async def _advance(self) -> None:
+        if zone := self._connection.zone:
+            await self._follow(zone)
         node = self._link.node if self._link else self._next[0]
         try:
             if self._link:

@@ -12,7 +12,7 @@ def quoring_url(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     """The URL of an empty node that lasts for one test. A client without arguments uses it, too."""
     with testing.node() as url:
         monkeypatch.setenv("QUORING_SERVER", url)
-        for name in "QUORING_TOKEN", "QUORING_CA":
+        for name in "QUORING_TOKEN", "QUORING_CA", "QUORING_ZONE":
             monkeypatch.delenv(name, raising=False)
         yield url
 

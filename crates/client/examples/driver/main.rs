@@ -113,6 +113,9 @@ async fn connect(command: &Command) -> Outcome<Client> {
     if command.0["straight_to_leaders"] == true {
         builder = builder.straight_to_leaders();
     }
+    if let Some(name) = command.0["zone"].as_str() {
+        builder = builder.zone(name);
+    }
     let client = builder.build()?;
     Ok(if command.0["discover"] == true { client.discover().await? } else { client })
 }

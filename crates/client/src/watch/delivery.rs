@@ -59,6 +59,11 @@ impl Delivery {
         self.resume_at.as_deref()
     }
 
+    /// Returns whether another connection would go on without a reset.
+    pub(super) fn can_resume(&self) -> bool {
+        self.resume_at.is_some() && !self.is_ahead
+    }
+
     pub(super) fn position(&self) -> Option<&str> {
         self.position.as_deref()
     }

@@ -147,6 +147,7 @@ impl Watch {
                 self.delivery.interrupt();
                 continue;
             }
+            self.follow_zone().await;
             match &mut self.link {
                 Link::Closed => self.begin_opening(),
                 Link::Opening(opening) => match opening.await {
@@ -178,6 +179,25 @@ impl Watch {
 
     fn server(&self) -> &Server {
         &self.client.servers()[self.rotation.index()]
+    }
+
+    /// Lets the watch begin in the client's zone, or return there. It moves only from a position, so it
+    /// neither loses nor repeats an event. After a failure, the rotation chooses the server.
+    async fn follow_zone(&mut self) {
+        let Some(zone) = &self.client.zone else { return };
+        self.client.follow_zone().await;
+        let moves = match &self.link {
+            Link::Closed => self.troubled_since.is_none(),
+            Link::Opening(_) => false,
+            Link::Open(open) => {
+                open.is_synced && self.delivery.can_resume() && zone.calls_back(self.rotation.index())
+            }
+        };
+        if moves {
+            self.link = Link::Closed;
+            self.delivery.interrupt();
+            self.rotation = Rotation::new(&self.client);
+        }
     }
 
     fn begin_opening(&mut self) {
@@ -277,7 +297,7 @@ impl Watch {
         }
         self.link = Link::Closed;
         self.delivery.interrupt();
-        let goes_on = self.rotation.advance(&error, remedy);
+        let goes_on = self.rotation.advance(&self.client, &error, remedy);
         let since = *self.troubled_since.get_or_insert_with(Instant::now);
         let is_overdue = self.rotation.not_before() > since + self.client.timeout();
         // A cluster that has never answered may have another address.

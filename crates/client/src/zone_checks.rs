@@ -1,0 +1,78 @@
+//! Finds the servers of the zone that a client prefers.
+//!
+//! The client asks each of its own servers for that server's zone, because an address that the user has given
+//! may be a tunnel or another name, which no list of the cluster has. An answer is only a hint: any node
+//! answers any request.
+
+use std::sync::Arc;
+
+use http::{Method, uri::PathAndQuery};
+use quoring_api::{bodies::cluster::NodeList, error::Outcome};
+use tokio::time::Instant;
+
+use super::{
+    Client, Error, Request, Response,
+    zone::{CHECK_TIMEOUT, Rank, Zone},
+};
+
+impl Client {
+    pub(super) fn rank(&self, server: usize) -> Rank {
+        self.zone.as_ref().map_or(Rank::Other, |zone| zone.rank(server))
+    }
+
+    /// Returns whether no server is preferred to this one.
+    pub(super) fn is_preferred(&self, server: usize) -> bool {
+        self.zone.as_ref().and_then(|zone| zone.fit_from(server)).is_none_or(|fit| fit == server)
+    }
+
+    /// Begins the checks that are due. Only the first calls wait, each for a small part of its timeout at
+    /// most.
+    pub(super) async fn follow_zone(&self) {
+        if let Some(zone) = self.zone_to_find() {
+            self.begin_checks(zone);
+            zone.wait_at_first(self.timeout() / 4).await;
+        }
+    }
+
+    pub(super) fn note_failure_in_zone(&self, server: usize) {
+        if let Some(zone) = self.zone_to_find() {
+            zone.note_failure(server);
+            self.begin_checks(zone);
+        }
+    }
+
+    /// Returns the client's zone, unless a single server leaves no choice.
+    fn zone_to_find(&self) -> Option<&Arc<Zone>> {
+        self.zone.as_ref().filter(|_| self.servers().len() > 1)
+    }
+
+    fn begin_checks(&self, zone: &Arc<Zone>) {
+        for server in zone.take_due() {
+            let client = self.detached();
+            let zone = Arc::clone(zone);
+            tokio::spawn(
+                async move { zone.note_check(server, client.check_zone(server, &zone).await.is_ok()) },
+            );
+        }
+    }
+
+    async fn check_zone(&self, server: usize, zone: &Zone) -> Result<(), Error> {
+        // An older node names no zones.
+        let listed: NodeList = self.parse(&self.ask_in_check(server, "/nodes").await?, Outcome::None)?;
+        let is_named = |other: &Option<String>| other.as_ref() == Some(&zone.name);
+        zone.note_membership(server, is_named(&listed.zone));
+        if is_named(&listed.zone) {
+            // A node that is cut off from the other zones still lists the nodes.
+            self.ask_in_check(server, "/readyz").await?;
+        } else if !listed.nodes.iter().any(|node| is_named(&node.zone)) && zone.take_warning() {
+            tracing::warn!("{} lists no node in the zone {:?}", self.servers()[server], zone.name);
+        }
+        Ok(())
+    }
+
+    async fn ask_in_check(&self, server: usize, path: &'static str) -> Result<Response, Error> {
+        let request = Request::strict(Method::GET, PathAndQuery::from_static(path));
+        let deadline = Instant::now() + CHECK_TIMEOUT;
+        self.attempt(&self.pool(), &self.servers()[server], request, false, deadline, CHECK_TIMEOUT).await
+    }
+}
