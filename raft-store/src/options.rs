@@ -240,8 +240,12 @@ fn base(
     // By default the blocks of a deleted file stay in the cache until it is full, so a bulk write would fill
     // gigabytes with blocks that nobody can read. A lower number gives up on a file with few cached blocks.
     let deleted_files = "uncache_aggressiveness=1000";
+    // By default a compaction allocates the size of its inputs for its output, up to a whole file, however
+    // little it keeps. One that drops 35 MiB of purged entries would take all of a reserve of 32 MiB while it
+    // runs, and a flush at that moment would end the store.
+    let allocation = "allow_fallocate=false";
     let mut opts = rocksdb::Options::default()
-        .get_options_from_string(format!("{errors};{deleted_files};{further}"))
+        .get_options_from_string(format!("{errors};{deleted_files};{allocation};{further}"))
         .map_err(StoreError::engine("set options"))?;
     if let Some(env) = env {
         opts.set_env(env);
@@ -257,8 +261,6 @@ fn base(
     opts.set_max_log_file_size(INFO_LOG_BYTES);
     opts.set_keep_log_file_num(INFO_LOG_FILES);
     opts.set_max_manifest_file_size(MANIFEST_BYTES);
-    // RocksDB's 4 MiB would take the room that an opening on a full disk has made.
-    opts.set_manifest_preallocation_size(MANIFEST_BYTES);
     opts.set_stats_dump_period_sec(0);
     opts.set_stats_persist_period_sec(0);
 

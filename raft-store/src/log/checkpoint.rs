@@ -25,7 +25,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use rocksdb::WriteBatch;
+use rocksdb::{DB, WriteBatch};
 
 use crate::{
     codec::keys::LogKey,
@@ -81,6 +81,15 @@ impl Backlog {
 
     pub(super) fn has_removals(&self) -> bool {
         !self.removals.is_empty()
+    }
+
+    /// Returns approximately how many bytes the removed entries take in RocksDB's tables.
+    pub(super) fn removed_bytes(&self, db: &DB) -> u64 {
+        let bytes = |group: u64, range: &Range<u64>| {
+            let [from, to] = [range.start, range.end].map(|index| LogKey::Entry(group, index).encode());
+            db.get_approximate_sizes(&[rocksdb::Range::new(&from, &to)]).iter().sum::<u64>()
+        };
+        self.removals.iter().flat_map(|(group, ranges)| ranges.iter().map(|range| bytes(*group, range))).sum()
     }
 }
 

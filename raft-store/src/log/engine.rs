@@ -189,6 +189,11 @@ impl LogEngine {
         self.backlog.has_removals()
     }
 
+    /// Returns approximately how many bytes those entries take in RocksDB's tables.
+    pub(super) fn untold_bytes(&self) -> u64 {
+        self.backlog.removed_bytes(self.db())
+    }
+
     /// Begins a checkpoint as of the last batch, unless that batch is not synced or a checkpoint runs.
     pub(super) fn checkpoint_now(&mut self, thrift: Thrift, health: &Arc<Health>) -> Result<(), StoreError> {
         if self.is_checkpointing()? || !self.wal.as_ref().is_some_and(Wal::is_synced) {

@@ -2,6 +2,10 @@
 //!
 //! Under writes, each new segment starts a checkpoint, and RocksDB compacts as its files arrive. An idle node
 //! or a full disk has neither, so the program asks for these steps. Each frees more than it writes.
+//!
+//! A compaction copies the entries that the logs hold, and also the removed ones that no checkpoint has told
+//! RocksDB of. For example, a disk fills up, and the node purges the 35 MiB that it has kept for a lagging
+//! member. The logs now hold nothing, but a compaction would copy 35 MiB. A checkpoint therefore comes first.
 
 use rocksdb::{BottommostLevelCompaction, CompactOptions};
 
@@ -26,8 +30,14 @@ impl Logs {
         }
         let (held_bytes, file_bytes) = (self.held_bytes(), self.file_bytes());
         let has_room = held_bytes <= room_bytes;
-        let is_bloated = has_room && file_bytes >= 2 * held_bytes + MIN_DEAD_BYTES;
+        let may_copy = |bytes: u64| bytes <= room_bytes && file_bytes >= 2 * bytes + MIN_DEAD_BYTES;
+        let is_bloated = may_copy(held_bytes);
         let thrift = if has_room { Thrift::OfSpace } else { Thrift::OfWrites };
+        let wants_compaction = is_bloated && self.writer.engine().has_uncompacted_removals;
+        if wants_compaction {
+            // Purges are written lazily, and the engine must know all that `held_bytes` leaves out.
+            self.sync()?;
+        }
 
         let mut engine = self.writer.engine();
         if self.health.poison_on_error(engine.is_checkpointing())? {
@@ -35,7 +45,8 @@ impl Logs {
         }
         let Some(wal) = engine.wal() else { return Ok(false) };
         wal.delete_spare_files(usize::from(room_bytes < MIN_ROOM_BYTES))?;
-        if is_bloated && std::mem::take(&mut engine.has_uncompacted_removals) {
+        if wants_compaction && may_copy(held_bytes + engine.untold_bytes()) {
+            engine.has_uncompacted_removals = false;
             drop(engine);
             self.compact();
             return Ok(true);
