@@ -31,7 +31,7 @@ def name_home(binary: Path, port: int) -> None:
     if "home_zones" not in get(port, "/cluster/settings"):
         print(f"{binary} does not know home_zones, so its cluster has no home")
         return
-    command = [str(binary.resolve()), "settings", "set", f"home_zones={ZONES[0]}", f"--server=127.0.0.1:{port}"]
+    command = [str(binary.resolve()), "settings", "set", f'home_zones=["{ZONES[0]}"]', f"--server=127.0.0.1:{port}"]
     subprocess.run(command, check=True, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL)
     deadline = time.monotonic() + READY_SECONDS
     while not any(it["zone"] == ZONES[0] and it["leads"] == SHARDS for it in get(port, "/cluster")["workers"]):

@@ -175,7 +175,7 @@ def started(binary: Path, logs: Path | None) -> Iterator[Cluster]:
         cluster.settle()
         cluster.has_home = "home_zones" in Client(f"{HOME}1").get("/cluster/settings")
         if cluster.has_home:
-            cluster.command("settings", "set", f"home_zones={HOME},{NEAREST}")
+            cluster.command("settings", "set", f"home_zones={json.dumps([HOME, NEAREST])}")
             cluster.settle()
         else:
             print(f"{binary} does not know home_zones, so its cluster has no home", file=sys.stderr)
@@ -296,7 +296,7 @@ def away(cluster: Cluster, args: argparse.Namespace) -> Rows:
     cluster.catch_up()
     received = cluster.network.bytes_over(inward) - before
     name = f"bytes to a region after {args.away} s away, over the {MISSED_BYTES / 1e6:.0f} MB that it has missed"
-    yield name, f"{received / missed:.2f} ({received / 1e6:.1f} of {(stored + missed) / 1e6:.0f} MB stored)"
+    yield name, f"{received / missed:.2f} ({received / 1e6:.1f} MB; {(stored + missed) / 1e6:.0f} MB are stored)"
 
 
 def order(size: int) -> bytes:
