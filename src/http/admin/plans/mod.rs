@@ -34,6 +34,10 @@ use crate::{
     },
 };
 
+/// The round trips for which a preview gets time beyond `request_timeout`. The leader asks the nodes one
+/// question after the other, and the router gives the leader only half of the time.
+const PREVIEW_ROUND_TRIPS: u32 = 8;
+
 /// `POST /plan`.
 pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
     let request = body::parse(&call.body)?;
@@ -101,6 +105,10 @@ pub(super) async fn of_operation(call: &Call, operation: Operation) -> Result<Re
     make(call, MakePlan { orders: vec![operation], newcomers: None }).await
 }
 
+fn preview_deadline(call: &Call) -> Instant {
+    call.deadline + call.backend().clock().distance() * PREVIEW_ROUND_TRIPS
+}
+
 /// Returns the deadline of a request that merges shards.
 pub(super) fn merge_deadline(call: &Call) -> Instant {
     call.deadline + call.backend().clock().distance() * MERGE_ROUND_TRIPS
@@ -121,7 +129,11 @@ pub(super) async fn dry_run_with_options(
     what: &str,
     operation: WithOptions<DryRun>,
 ) -> Result<Response, Problem> {
-    respond(None, vec![what.into()], call.backend().coordinate(operation, call.deadline).await?.value)
+    respond(
+        None,
+        vec![what.into()],
+        call.backend().coordinate(operation, preview_deadline(call)).await?.value,
+    )
 }
 
 async fn make(call: &Call, request: MakePlan) -> Result<Response, Problem> {
@@ -129,7 +141,7 @@ async fn make(call: &Call, request: MakePlan) -> Result<Response, Problem> {
         let plural = if workers == 1 { "" } else { "s" };
         format!("assume {workers} more worker{plural} in zone {}", zone.unwrap_or_default())
     });
-    let (preview, operations) = call.backend().coordinate(request, call.deadline).await?;
+    let (preview, operations) = call.backend().coordinate(request, preview_deadline(call)).await?;
     let (epoch, risks) = (preview.epoch, preview.risks.iter().map(|risk| fingerprint(risk)).collect());
     let approval = Approval { epoch, orders: operations, risks };
     let id = match what_if.is_none() && preview.verdict != Verdict::Refused {
