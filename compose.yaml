@@ -22,7 +22,7 @@ services:
     command: >-
       coordinator 7001 --dir /data/node --listen 0.0.0.0 --advertise coordinator-1:7001
       --peers coordinator-1:7001,coordinator-2:7002,coordinator-3:7003 --config /etc/quoring/cluster.toml
-      --public-url ${QUORING_SCHEME:-http}://localhost:${COORDINATOR_1_PORT:-7001}
+      --zone a --public-url ${QUORING_SCHEME:-http}://localhost:${COORDINATOR_1_PORT:-7001}
     environment: ["QUORING_SERVER=${QUORING_SCHEME:-http}://127.0.0.1:7001"]
     ports: ["127.0.0.1:${COORDINATOR_1_PORT:-7001}:7001"]
     volumes: ["coordinator-1:/data", "./cluster.toml:/etc/quoring/cluster.toml:ro"]
@@ -31,7 +31,7 @@ services:
     command: >-
       coordinator 7002 --dir /data/node --listen 0.0.0.0 --advertise coordinator-2:7002
       --peers coordinator-1:7001,coordinator-2:7002,coordinator-3:7003 --config /etc/quoring/cluster.toml
-      --public-url ${QUORING_SCHEME:-http}://localhost:${COORDINATOR_2_PORT:-7002}
+      --zone b --public-url ${QUORING_SCHEME:-http}://localhost:${COORDINATOR_2_PORT:-7002}
     environment: ["QUORING_SERVER=${QUORING_SCHEME:-http}://127.0.0.1:7002"]
     ports: ["127.0.0.1:${COORDINATOR_2_PORT:-7002}:7002"]
     volumes: ["coordinator-2:/data", "./cluster.toml:/etc/quoring/cluster.toml:ro"]
@@ -40,7 +40,7 @@ services:
     command: >-
       coordinator 7003 --dir /data/node --listen 0.0.0.0 --advertise coordinator-3:7003
       --peers coordinator-1:7001,coordinator-2:7002,coordinator-3:7003 --config /etc/quoring/cluster.toml
-      --public-url ${QUORING_SCHEME:-http}://localhost:${COORDINATOR_3_PORT:-7003}
+      --zone c --public-url ${QUORING_SCHEME:-http}://localhost:${COORDINATOR_3_PORT:-7003}
     environment: ["QUORING_SERVER=${QUORING_SCHEME:-http}://127.0.0.1:7003"]
     ports: ["127.0.0.1:${COORDINATOR_3_PORT:-7003}:7003"]
     volumes: ["coordinator-3:/data", "./cluster.toml:/etc/quoring/cluster.toml:ro"]

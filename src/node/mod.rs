@@ -130,6 +130,8 @@ pub(crate) struct Extras {
     /// `None` if the next start gets the same settings.
     pub(crate) reconfigure: Option<Reconfigure>,
     pub(crate) log_file: Option<PathBuf>,
+    /// The zone of a node that is only a coordinator.
+    pub(crate) coordinator_zone: Option<String>,
 }
 
 /// Runs a node until it fails or is ordered to stop. `Ok` means a graceful stop. A second order ends the
@@ -381,6 +383,10 @@ fn build(
     custody::guard_snapshots(&node);
     dispatcher.connect(&roles);
     background::start(&roles, &config, gone, successor_seeds);
+    if let Some(role) = &roles.coordinator {
+        let zone = config.worker.as_ref().map_or(&extras.coordinator_zone, |worker| &worker.zone);
+        role.tasks.spawn("announce the zone", coordinator::zone::announce(node, zone.clone()));
+    }
     Ok(roles)
 }
 

@@ -154,6 +154,11 @@ fn host(text: &str) -> Result<String, &'static str> {
     is_valid.then(|| name.to_owned()).ok_or("must be a host without a port, such as kv.example.com")
 }
 
+fn zone(text: &str) -> Result<String, String> {
+    let why = || format!("must be 1 to {} printable characters", Config::MAX_ZONE_CHARS);
+    Config::is_zone(text).then(|| text.to_owned()).ok_or_else(why)
+}
+
 fn stop_delay(text: &str) -> Result<Duration, String> {
     match units::parse_duration_ms(text).map_err(|error| error.to_string())? {
         ms if ms <= Config::MAX_STOP_DELAY_MS => Ok(Duration::from_millis(ms)),
@@ -172,7 +177,7 @@ fn stop_delay(text: &str) -> Result<Duration, String> {
     quoring coordinator 7001\n  \
     quoring coordinator 7001 --dir /var/lib/quoring --listen 10.0.0.1 \\\n      \
     --peers 10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001 --config cluster.toml\n  \
-    quoring coordinator 7004 --dir /var/lib/quoring --join")]
+    quoring coordinator 7004 --dir /var/lib/quoring --join --zone west")]
 pub(super) struct Coordinator {
     /// The port of this node
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
@@ -188,6 +193,9 @@ pub(super) struct Coordinator {
     /// The settings to bootstrap the cluster with [default: ./cluster.toml, if it exists]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// The coordinator's failure domain; quoring status says whether the coordinators survive its loss
+    #[arg(long, value_parser = zone)]
+    zone: Option<String>,
     #[command(flatten)]
     pub(super) common: Common,
 }
@@ -195,7 +203,7 @@ pub(super) struct Coordinator {
 impl Coordinator {
     pub(super) fn run(self) -> Result<(), Failure> {
         let (common, path) = (self.common.clone(), self.config.clone());
-        run_with_file(path, &common, move |config| self.clone().resolve(config))
+        run_with_file(path, self.zone.clone(), &common, move |config| self.clone().resolve(config))
     }
 
     fn resolve(self, config: Option<&Config>) -> Result<Node, String> {
@@ -269,7 +277,7 @@ struct Storage {
 impl Worker {
     pub(super) fn run(self) -> Result<(), Failure> {
         let common = self.common.clone();
-        run(self.resolve().map_err(Failure::Usage)?, None, None, &common)
+        run(self.resolve().map_err(Failure::Usage)?, None, None, None, &common)
     }
 
     /// Merges the positional arguments and the equivalent flags.
@@ -334,7 +342,7 @@ pub(super) struct Serve {
 impl Serve {
     pub(super) fn run(self) -> Result<(), Failure> {
         let (common, path) = (self.common.clone(), self.config.clone());
-        run_with_file(path, &common, move |config| self.clone().resolve(config))
+        run_with_file(path, None, &common, move |config| self.clone().resolve(config))
     }
 
     /// Merges the positional arguments, the equivalent flags, and the defaults.
@@ -364,6 +372,7 @@ fn settings_file(path: Option<&Path>) -> Result<Option<ExtendedConfig>, Failure>
 /// again.
 fn run_with_file(
     path: Option<PathBuf>,
+    coordinator_zone: Option<String>,
     common: &Common,
     resolve: impl Fn(Option<&Config>) -> Result<Node, String> + Send + Sync + 'static,
 ) -> Result<(), Failure> {
@@ -379,13 +388,14 @@ fn run_with_file(
         check_regular(&place)?;
         configure().map(|(node, _)| node).map_err(anyhow::Error::msg)
     });
-    run(node, file, can_reread.then_some(reconfigure), common)
+    run(node, file, can_reread.then_some(reconfigure), coordinator_zone, common)
 }
 
 fn run(
     config: Node,
     file: Option<ExtendedConfig>,
     reconfigure: Option<Reconfigure>,
+    coordinator_zone: Option<String>,
     common: &Common,
 ) -> Result<(), Failure> {
     let config = Node { restore: common.restore, ..config };
@@ -419,7 +429,8 @@ fn run(
         let (options, chosen_settings) =
             file.map(|file| (file.cluster.options(), file.chosen)).unwrap_or_default();
         let log_file = common.log_file.clone();
-        let extras = node::Extras { allowed_hosts, chosen_settings, options, reconfigure, log_file };
+        let extras =
+            node::Extras { allowed_hosts, chosen_settings, options, reconfigure, log_file, coordinator_zone };
         Ok(node::run_node(config, extras, stop).await)
     });
     // This ends the tasks and threads that still hold the store's directory.

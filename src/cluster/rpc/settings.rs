@@ -1,6 +1,9 @@
-//! Calls about the cluster's settings and its version.
+//! Calls about the cluster's settings, its version, and the zones of its coordinators.
 
-use quoring_api::format::{ClusterVersion, VersionRange};
+use quoring_api::{
+    format::{ClusterVersion, VersionRange},
+    ids::NodeId,
+};
 use quoring_core::{
     config::Settings,
     coordinator::{
@@ -21,6 +24,7 @@ calls! {
     178 GetVersions => Versions;
     179 RaiseVersion => Versions;
     180 GetSupported => VersionRange;
+    181 SetCoordinatorZone => ();
 }
 
 leader_calls! {
@@ -29,6 +33,7 @@ leader_calls! {
     GetVersions: None,
     // A repeat may be refused while the first attempt is still being committed.
     RaiseVersion: NotIdempotent,
+    SetCoordinatorZone: Idempotent,
 }
 
 /// Returns the revision of the settings, and the settings in force.
@@ -63,11 +68,17 @@ pub struct RaiseVersion {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetSupported;
 
+/// Commits the zone that a coordinator was started with. It needs [`ClusterVersion::ZONES`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SetCoordinatorZone {
+    pub(crate) node: NodeId,
+    pub(crate) zone: Option<String>,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cluster::rpc::tests::row;
-    use quoring_api::ids::NodeId;
     use quoring_core::{
         coordinator::settings::version::NodeVersions,
         ring::map::sample::{SETTINGS, settings},
@@ -88,8 +99,9 @@ mod tests {
             row(GetVersions, "", &versions, text),
             row(RaiseVersion { to: Some(ClusterVersion(2)) }, "01 02", &versions, text),
             row(GetSupported, "", &range, "01 03"),
+            row(SetCoordinatorZone { node: NodeId(4), zone: Some("z".into()) }, "04 01 01 'z'", &(), ""),
         ];
-        assert_eq!(rows, [176, 177, 178, 179, 180]);
+        assert_eq!(rows, [176, 177, 178, 179, 180, 181]);
         assert_eq!(rows, METHODS, "a call without a row");
     }
 }

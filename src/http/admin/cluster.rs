@@ -246,8 +246,9 @@ pub(crate) async fn targets(call: Call) -> Result<Response, Problem> {
     let map = call.backend().map();
     let map = map.ok_or_else(|| Problem::new(Kind::Unavailable, "this node has not joined a cluster yet"))?;
     let mut labels = BTreeMap::new();
-    for coordinator in map.coordinators.values() {
-        labels.insert(&coordinator.addr, Labels { role: Role::Coordinator, zone: None });
+    let mut zones = map.options().coordinator_zones();
+    for (node, coordinator) in &map.coordinators {
+        labels.insert(&coordinator.addr, Labels { role: Role::Coordinator, zone: zones.remove(node) });
     }
     for (node, worker) in &map.workers {
         let role = if map.coordinators.contains_key(node) { Role::Node } else { Role::Worker };

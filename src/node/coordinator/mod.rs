@@ -27,6 +27,7 @@ mod splits;
 pub(super) mod state;
 mod unsteady_zones;
 pub(super) mod verifier;
+pub(super) mod zone;
 
 use std::{future::pending, sync::Arc};
 

@@ -26,7 +26,7 @@ use super::{
     settings::{self, tokens, version},
     splits::{self, SplitPosition},
     state::{Coordinator, not_bootstrapped},
-    verifier,
+    verifier, zone,
 };
 use crate::cluster::{
     replica::CoordinatorReplica,
@@ -47,7 +47,7 @@ use crate::cluster::{
         names::{GetIndexes, PrepareSplit},
         plans::{ApplyPlan, DryRun, MakePlan},
         restore::{AdoptSettings, AdvanceRestore},
-        settings::{ChangeSettings, GetSettings, GetVersions, RaiseVersion},
+        settings::{ChangeSettings, GetSettings, GetVersions, RaiseVersion, SetCoordinatorZone},
         verify::{GetVerification, StartVerification},
     },
 };
@@ -135,6 +135,7 @@ pub(in crate::node) async fn handle(
         GetIndexes(_) => Ok(indexes::survey(coordinator).await),
         GetVersions(_) => version::survey(coordinator, &group, deadline).await,
         RaiseVersion(RaiseVersion { to }) => version::raise(coordinator, &group, to, deadline).await,
+        SetCoordinatorZone(request) => zone::record(coordinator, &group, request, deadline).await,
         StartVerification(_) => verifier::start(coordinator, &group, deadline).await,
         GetVerification(_) => {
             group.read_barrier(deadline).await?;

@@ -165,13 +165,15 @@ impl Migration {
         ] {
             cluster.insert(key.into(), units::format_size_bytes(bytes).into());
         }
-        let worker = |worker: &Worker| match &worker.zone {
-            Some(zone) => json!({ "port": worker.port, "zone": zone }),
-            None => json!({ "port": worker.port }),
+        let node = |port: u16, zone: Option<&String>| match zone {
+            Some(zone) => json!({ "port": port, "zone": zone }),
+            None => json!({ "port": port }),
         };
+        let coordinator = |port: &u16| node(*port, config.coordinator_zones.get(port));
+        let worker = |worker: &Worker| node(worker.port, worker.zone.as_ref());
         let file = json!({
             "cluster": cluster,
-            "coordinator": config.coordinators.iter().map(|port| json!({ "port": port })).collect::<Value>(),
+            "coordinator": config.coordinators.iter().map(coordinator).collect::<Value>(),
             "worker": config.workers.iter().map(worker).collect::<Value>(),
             "node": config.nodes.iter().map(worker).collect::<Value>(),
         });

@@ -11,7 +11,7 @@ use quoring_api::{secret::LOCAL_TOKEN_FILE, units};
 use quoring_client as client;
 use quoring_core::{
     auth::Secret,
-    config::{Config, Memory, Tls, TlsMode, Worker},
+    config::{Config, ExtendedConfig, Memory, Tls, TlsMode},
 };
 use zeroize::Zeroizing;
 
@@ -91,7 +91,7 @@ impl Spec {
     /// `initial_coordinators` are the coordinators that bootstrap the cluster, or have done so; the others
     /// wait to be added to it.
     pub(super) fn all(
-        config: &Config,
+        config: &ExtendedConfig,
         initial_coordinators: &[u16],
         config_path: &Path,
         cpus: usize,
@@ -104,6 +104,8 @@ impl Spec {
         let nodes = config.nodes.iter().map(|node| node.port);
         let seeds: Vec<u16> = config.coordinators.iter().copied().chain(nodes).collect();
         let seeds = list(&seeds[..seeds.len().min(MAX_SEEDS)]);
+        // With "=", a zone may begin with a dash.
+        let zone = |zone: Option<&String>| zone.map(|zone| OsString::from(format!("--zone={zone}")));
         let mut specs = Vec::new();
         for port in &config.coordinators {
             let mut spec = Spec::new(config, NodeRole::Coordinator, *port);
@@ -114,10 +116,9 @@ impl Spec {
                 spec.args.push("--join".into());
             }
             spec.args.extend(["--config".into(), config_path.into()]);
+            spec.args.extend(zone(config.coordinator_zones.get(port)));
             specs.push(spec);
         }
-        // With "=", a zone may begin with a dash.
-        let zone = |worker: &Worker| worker.zone.as_ref().map(|zone| format!("--zone={zone}").into());
         for node in &config.nodes {
             let mut spec = Spec::new(config, NodeRole::Node, node.port);
             spec.args.push(spec.dir.clone().into());
@@ -127,13 +128,13 @@ impl Spec {
                 spec.args.extend(["--join".into(), seeds.clone().into()]);
             }
             spec.args.extend(["--config".into(), config_path.into()]);
-            spec.args.extend(zone(node));
+            spec.args.extend(zone(node.zone.as_ref()));
             specs.push(spec);
         }
         for worker in &config.workers {
             let mut spec = Spec::new(config, NodeRole::Worker, worker.port);
             spec.args.extend([spec.dir.clone().into(), seeds.clone().into()]);
-            spec.args.extend(zone(worker));
+            spec.args.extend(zone(worker.zone.as_ref()));
             specs.push(spec);
         }
         let threads = (cpus / specs.len().max(1)).max(1);
@@ -273,13 +274,11 @@ pub(super) fn tail(path: &Path, from: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quoring_core::config::ExtendedConfig;
-
     use super::*;
 
     #[test]
     fn node_arguments_cover_the_whole_config() {
-        let text = "[cluster]\ndata_dir = \"/d\"\ncache = \"64MiB\"\nmemtables = \"96MiB\"\nstop_delay = \"5s\"\n[[coordinator]]\nport = 1\n[[coordinator]]\nport = 2\n\
+        let text = "[cluster]\ndata_dir = \"/d\"\ncache = \"64MiB\"\nmemtables = \"96MiB\"\nstop_delay = \"5s\"\n[[coordinator]]\nport = 1\n[[coordinator]]\nport = 2\nzone = \"y\"\n\
                     [[worker]]\nport = 3\nzone = \"-z\"\n";
         let path = Path::new("/c/cluster.toml");
         let specs = Spec::all(&ExtendedConfig::parse(path, text).unwrap(), &[1, 2], path, 7);
@@ -292,7 +291,7 @@ mod tests {
                 "coordinator 1 --dir /d/coordinator-1 --peers {peers} --config /c/cluster.toml --threads=2 --cache=64MiB --memtables=96MiB --queues=128MiB --disk-reserve=1GiB --stop-delay=5s --listen 127.0.0.1 --log-file /d/coordinator-1/node.log --pid-file /d/coordinator-1/node.pid"
             ),
             format!(
-                "coordinator 2 --dir /d/coordinator-2 --peers {peers} --config /c/cluster.toml --threads=2 --cache=64MiB --memtables=96MiB --queues=128MiB --disk-reserve=1GiB --stop-delay=5s --listen 127.0.0.1 --log-file /d/coordinator-2/node.log --pid-file /d/coordinator-2/node.pid"
+                "coordinator 2 --dir /d/coordinator-2 --peers {peers} --config /c/cluster.toml --zone=y --threads=2 --cache=64MiB --memtables=96MiB --queues=128MiB --disk-reserve=1GiB --stop-delay=5s --listen 127.0.0.1 --log-file /d/coordinator-2/node.log --pid-file /d/coordinator-2/node.pid"
             ),
             format!(
                 "worker 3 /d/worker-3 {peers} --zone=-z --threads=2 --cache=64MiB --memtables=96MiB --queues=128MiB --disk-reserve=1GiB --stop-delay=5s --listen 127.0.0.1 --log-file /d/worker-3/node.log --pid-file /d/worker-3/node.pid"

@@ -18,6 +18,7 @@ async fn wrong_arguments_are_named() {
         (&["worker", &port], "directory"),
         (&["worker", &port, "d", "nowhere"], "nowhere"),
         (&["worker", &port, "d", "127.0.0.1:1", "--zone", ""], "zone"),
+        (&["coordinator", &port, "--zone", ""], "zone"),
         (&["worker", &port, "d", "127.0.0.1:1", "--listen", "x"], "listen"),
         (&["coordinator"], "PORT"),
         (&["coordinator", "-1"], "-1"),

@@ -164,7 +164,7 @@ pub struct Target {
 pub struct Labels {
     /// What the node does.
     pub role: Role,
-    /// A worker's zone; empty if it has none.
+    /// The node's zone. If it has none, this is empty for a worker, and missing for a coordinator.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
     pub zone: Option<String>,

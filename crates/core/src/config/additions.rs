@@ -1,7 +1,10 @@
 //! The resolved content of a `cluster.toml`. A node's new setting is a field here, because the released
 //! [`Config`] gains no field.
 
-use std::ops::{Deref, DerefMut};
+use std::{
+    collections::BTreeMap,
+    ops::{Deref, DerefMut},
+};
 
 use super::{ClusterSettings, Config};
 
@@ -14,6 +17,9 @@ pub struct ExtendedConfig {
     pub cluster: ClusterSettings,
     /// The keys of `[cluster]` that the file names.
     pub chosen: Vec<&'static str>,
+    /// The zone of each `[[coordinator]]` that has one, by its port.
+    #[doc(hidden)]
+    pub coordinator_zones: BTreeMap<u16, String>,
 }
 
 impl Deref for ExtendedConfig {

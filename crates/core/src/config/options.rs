@@ -10,7 +10,10 @@
 
 use std::{collections::BTreeMap, fmt, marker::PhantomData};
 
-use quoring_api::format::{ClusterVersion, decode_plain, encode_plain};
+use quoring_api::{
+    format::{ClusterVersion, decode_plain, encode_plain},
+    ids::NodeId,
+};
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{Error as _, SeqAccess, Visitor},
@@ -28,8 +31,12 @@ const OPTIONS_FOLLOW: u8 = 1;
 
 const HOME_OPTION: &str = "home_zones";
 
-/// Encoded settings by their names: rows of the table, the schedule of backups, and unconfirmed keyspaces.
-/// In a map, a missing name means the default. In a change of the settings, it means no change.
+/// The option with the zones of the coordinators. It is no setting, so [`ClusterSettings`] lacks it.
+const COORDINATOR_ZONES_OPTION: &str = "coordinator_zones";
+
+/// Encoded values by their names: rows of the table, the schedule of backups, unconfirmed keyspaces, and the
+/// zones of the coordinators. In a map, a missing name means the default. In a change of the settings, it
+/// means no change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterOptions(BTreeMap<String, Vec<u8>>);
 
@@ -47,6 +54,10 @@ impl ClusterOptions {
             }
             if name == UNCONFIRMED_OPTION {
                 return decode_plain::<Vec<String>>(bytes).ok().map(|_| needed.max(ClusterVersion::BIRTHS));
+            }
+            if name == COORDINATOR_ZONES_OPTION {
+                let zones = decode_plain::<BTreeMap<NodeId, String>>(bytes);
+                return zones.ok().map(|_| needed.max(ClusterVersion::ZONES));
             }
             let place = place_of(Setting::named(name)?)?;
             place.decode(&mut table::defaults(), bytes).then(|| needed.max(place.rules().since))
@@ -77,6 +88,16 @@ impl ClusterOptions {
         let Extras { never_prunes, mut memory } = self.schedule_extras();
         memory.ended.iter_mut().for_each(|policy| policy.never_prunes = never_prunes);
         memory
+    }
+
+    #[doc(hidden)]
+    pub fn coordinator_zones(&self) -> BTreeMap<NodeId, String> {
+        self.0.get(COORDINATOR_ZONES_OPTION).and_then(|bytes| decode_plain(bytes).ok()).unwrap_or_default()
+    }
+
+    #[doc(hidden)]
+    pub fn set_coordinator_zones(&mut self, zones: &BTreeMap<NodeId, String>) {
+        self.0.insert(COORDINATOR_ZONES_OPTION.to_owned(), encode_plain(zones, &[]));
     }
 
     /// Takes over the options of a change, and returns whether any was different.

@@ -97,7 +97,11 @@ impl Resolver<'_> {
         let mut ports = BTreeMap::new();
         let mut coordinators = Vec::new();
         for node in &raw.coordinators {
-            coordinators.push(self.port(node, "coordinator.port", &mut ports)?);
+            let port = self.port(node, "coordinator.port", &mut ports)?;
+            coordinators.push(port);
+            if let Some(zone) = &node.zone {
+                config.coordinator_zones.insert(port, self.zone(zone)?);
+            }
         }
         let mut worker = |node: &file::Node, key| -> Result<Worker, Error> {
             let port = self.port(node, key, &mut ports)?;

@@ -394,7 +394,7 @@ fn blank() -> ExtendedConfig {
         workers: Vec::new(),
         nodes: Vec::new(),
     };
-    ExtendedConfig { released, cluster, chosen: Vec::new() }
+    ExtendedConfig { released, cluster, chosen: Vec::new(), coordinator_zones: Default::default() }
 }
 
 impl ClusterSettings {

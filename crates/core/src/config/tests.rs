@@ -92,6 +92,7 @@ fn the_sample_file_is_the_demo_of_the_contract() {
     assert_eq!(config.data_dir, PathBuf::from("data"));
     assert_eq!(config.memory, Memory::default());
     assert_eq!(config.coordinators, [7001, 7002, 7003]);
+    assert_eq!(config.coordinator_zones, [(7001, "a".into()), (7002, "b".into()), (7003, "c".into())].into());
     let zones: Vec<_> = config.workers.iter().map(|worker| (worker.port, worker.zone.as_deref())).collect();
     assert_eq!(zones, [(8001, Some("a")), (8002, Some("b")), (8003, Some("c"))]);
 }
@@ -188,7 +189,7 @@ fn each_mistake_is_one_line_that_names_key_and_line() {
         ),
         ("[cluster]\n\nshards = 0", "5: cluster.shards: must be 1 to 4096, is 0"),
         ("[cluster]\nshards = 4097", "4: cluster.shards: must be 1 to 4096, is 4097"),
-        ("cluster.shards = 0", "3: coordinator.cluster: unknown key; [[coordinator]] accepts port"),
+        ("cluster.shards = 0", "3: coordinator.cluster: unknown key; [[coordinator]] accepts port and zone"),
         (
             "[cluster]\npartitioner = \"sha1\"",
             "4: cluster.partitioner: must be xxh3, md5, crc32, ordered or folders, is \"sha1\"",
@@ -285,8 +286,8 @@ fn each_mistake_is_one_line_that_names_key_and_line() {
             "5: worker.id: unknown key; [[worker]] accepts port and zone",
         ),
         (
-            "[[coordinator]]\nport = 1\nzone = \"a\"",
-            "5: coordinator.zone: unknown key; [[coordinator]] accepts port",
+            "[[coordinator]]\nport = 1\nzone = \"\"",
+            "5: coordinator.zone: must be 1 to 64 printable characters",
         ),
     ];
     for (snippet, line) in cases {

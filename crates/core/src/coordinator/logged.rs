@@ -1,7 +1,7 @@
 //! The commands of the coordinators' log. A program may match on [`Command`] without a wildcard, so each new
 //! command is appended to [`AddedCommand`]. This module is not for programs, which find it in `additions`.
 
-use quoring_api::{command::Timestamp, format::ClusterVersion};
+use quoring_api::{command::Timestamp, format::ClusterVersion, ids::NodeId};
 use serde::{Deserialize, Serialize};
 
 pub use super::extended::Extended;
@@ -31,6 +31,9 @@ pub enum AddedCommand {
         /// When the schedule was set.
         since: Timestamp,
     },
+    /// Records the zone of a coordinator, or that it has none.
+    #[doc(hidden)]
+    SetCoordinatorZone { node: NodeId, zone: Option<String> },
 }
 
 impl AddedCommand {
@@ -40,6 +43,7 @@ impl AddedCommand {
             Self::ForgetBackup(_) => ClusterVersion::REVISED_RULES,
             Self::AdoptSettings(..) => ClusterVersion::SERVED_TIME,
             Self::BeginScheduledBackup { .. } => ClusterVersion::SCHEDULES,
+            Self::SetCoordinatorZone { .. } => ClusterVersion::ZONES,
         }
     }
 }
@@ -58,6 +62,9 @@ pub fn apply_logged(
         }
         Extended::Added(AddedCommand::AdoptSettings(revision, settings)) => {
             state.adopt_settings(*revision, settings, options)
+        }
+        Extended::Added(AddedCommand::SetCoordinatorZone { node, zone }) => {
+            state.set_coordinator_zone(*node, zone.as_deref())
         }
     }
 }
@@ -86,6 +93,10 @@ mod tests {
                     since: Timestamp(3),
                 },
                 &format!("02 | {JOB} | 01 01 'a' | 03"),
+            ),
+            (
+                AddedCommand::SetCoordinatorZone { node: NodeId(2), zone: Some("z".into()) },
+                "03 | 02 | 01 01 'z'",
             ),
         ]);
     }

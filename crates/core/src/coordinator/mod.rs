@@ -32,6 +32,8 @@ pub mod state;
 pub mod status;
 mod tokens;
 pub mod verification;
+#[doc(hidden)]
+pub mod zones;
 
 // The released name.
 #[doc(hidden)]

@@ -89,6 +89,5 @@ pub struct Node {
     /// The line of its header.
     pub line: usize,
     pub port: Option<Field<i64>>,
-    /// Coordinators have none.
     pub zone: Option<Field<String>>,
 }

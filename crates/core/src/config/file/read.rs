@@ -111,9 +111,9 @@ fn backup(source: Source<'_>, section: &Entry<'_>) -> Result<Backup, Error> {
 fn nodes(source: Source<'_>, role: &'static str, entry: &Entry<'_>) -> Result<Vec<Node>, Error> {
     let mut nodes = Vec::new();
     let (port, zone, prefix) = match role {
-        "coordinator" => ("coordinator.port", None, "coordinator."),
-        "node" => ("node.port", Some("node.zone"), "node."),
-        _ => ("worker.port", Some("worker.zone"), "worker."),
+        "coordinator" => ("coordinator.port", "coordinator.zone", "coordinator."),
+        "node" => ("node.port", "node.zone", "node."),
+        _ => ("worker.port", "worker.zone", "worker."),
     };
     for table in entry.tables(role)? {
         let mut node = Node { line: source.line(table.span().start), port: None, zone: None };
@@ -121,11 +121,10 @@ fn nodes(source: Source<'_>, role: &'static str, entry: &Entry<'_>) -> Result<Ve
             return Err(source.error(table.span().start, role, format!("must be a section [[{role}]]")));
         };
         for entry in source.entries(prefix, fields) {
-            match (entry.name, zone) {
-                ("port", _) => node.port = Some(entry.integer(port)?),
-                ("zone", Some(zone)) => node.zone = Some(entry.text(zone)?),
-                (_, Some(_)) => return Err(entry.unknown(&format!("[[{role}]] accepts port and zone"))),
-                (_, None) => return Err(entry.unknown(&format!("[[{role}]] accepts port"))),
+            match entry.name {
+                "port" => node.port = Some(entry.integer(port)?),
+                "zone" => node.zone = Some(entry.text(zone)?),
+                _ => return Err(entry.unknown(&format!("[[{role}]] accepts port and zone"))),
             }
         }
         nodes.push(node);
