@@ -15,7 +15,7 @@ use super::{
     exit::{Failure, print_line},
     hints, show,
 };
-use crate::cluster::diagnosis::kinds::{COORDINATORS_AT_RISK, SHARDS_AT_RISK};
+use crate::cluster::diagnosis::kinds::{COORDINATORS_AT_RISK, SHARDS_AT_RISK, ZONE_AT_RISK};
 
 /// Interval between probes with `--wait`.
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -99,11 +99,12 @@ impl Health {
 }
 
 /// Prints what is wrong, if the node tells it soon. Scripts compare the output with `OK`, so notices are left
-/// out, and so are the risks that a small cluster has although all its nodes run.
+/// out, and so are the risks that a cluster has by its layout although all its nodes run.
 async fn print_findings(client: &Client) -> Result<(), Failure> {
     let Ok(Ok(diagnosis)) = timeout(FINDINGS_TIMEOUT, client.diagnosis()).await else { return Ok(()) };
-    let is_by_design =
-        |it: &Finding| (COORDINATORS_AT_RISK.is(it) || SHARDS_AT_RISK.is(it)) && it.nodes.is_empty();
+    let is_by_design = |it: &Finding| {
+        ZONE_AT_RISK.is(it) || (COORDINATORS_AT_RISK.is(it) || SHARDS_AT_RISK.is(it)) && it.nodes.is_empty()
+    };
     show::findings(diagnosis.findings.iter().filter(|it| it.severity > Severity::Notice && !is_by_design(it)))
 }
 

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use indicatif::HumanBytes;
 use quoring_api::{
-    bodies::{backups::ScheduleStatus, diagnosis::Finding},
+    bodies::{
+        backups::ScheduleStatus,
+        diagnosis::{Diagnosis, Finding, ZoneState},
+    },
     ids::WorkerId,
     text::printable,
 };
@@ -122,6 +125,42 @@ pub(super) fn backups_and_shards(jobs: &[Job], all: &[ShardStatus]) -> Result<()
         print_line("")?;
     }
     if all.is_empty() { print_line("No node reports any shards.") } else { shards(all) }
+}
+
+/// Prints the zones with the effects of their losses, and the home. A cluster without zones gets no line.
+pub(super) fn zones(Diagnosis { nodes, zones: all, .. }: &Diagnosis) -> Result<(), Failure> {
+    if all.zones.is_empty() {
+        return Ok(());
+    }
+    let is_sure = nodes.iter().filter(|node| node.coordinates).count() == all.coordinator_zones.len();
+    let row = |zone: &ZoneState| {
+        let shards = counted(zone.loss_stops_shards.into(), "shard");
+        let loss = match (zone.loss_stops_shards, zone.loss_stops_coordinators, is_sure) {
+            (0, false, _) => "the cluster survives".to_owned(),
+            (0, true, true) => "stops the coordinators".to_owned(),
+            (0, true, false) => "may stop the coordinators".to_owned(),
+            (_, false, _) => format!("stops {shards}"),
+            (_, true, true) => format!("stops {shards} and the coordinators"),
+            (_, true, false) => format!("stops {shards}, and may stop the coordinators"),
+        };
+        let [coordinators, leads, holds] =
+            [zone.coordinators, zone.leaders, zone.replicas].map(|it| it.to_string());
+        vec![
+            zone.name.clone(),
+            format!("{}/{}", zone.workers_up, zone.workers),
+            coordinators,
+            leads,
+            holds,
+            loss,
+        ]
+    };
+    print_line("")?;
+    let rows: Vec<_> = all.zones.iter().map(row).collect();
+    table::print(&["ZONE", "WORKERS", "COORDINATORS", "LEADS", "HOLDS", "LOSS"], &rows)?;
+    match all.home_zones.as_slice() {
+        [] => Ok(()),
+        homes => print_line(&format!("home: {}", printable::line(&homes.join(", then ")))),
+    }
 }
 
 /// Prints the age of the last good backup, and the schedule.

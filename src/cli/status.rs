@@ -16,7 +16,7 @@ use hyper::StatusCode;
 use quoring_api::{
     bodies::{
         backups::ScheduleStatus,
-        diagnosis::{Finding, NodeState, Severity},
+        diagnosis::{Diagnosis, Finding, NodeState, Severity, Zones},
     },
     secret::LOCAL_TOKEN_FILE,
     text::printable,
@@ -76,6 +76,8 @@ struct Document<'a, T> {
     status: T,
     warnings: Vec<Warning>,
     findings: &'a [Finding],
+    #[serde(flatten)]
+    zones: &'a Zones,
     /// Null without the coordinators, and for an older node.
     backup_schedule: Option<ScheduleStatus>,
 }
@@ -115,16 +117,16 @@ impl Status {
     }
 
     async fn of_file(&self, launcher: &Launcher) -> Result<(), Failure> {
-        let (status, findings, schedule) =
-            join3(launcher.status(), launcher.findings(), launcher.backup_schedule()).await;
+        let (status, diagnosis, schedule) =
+            join3(launcher.status(), launcher.diagnosis(), launcher.backup_schedule()).await;
         let status = status?;
         hints::use_cluster(launcher);
-        let findings = match findings {
-            Some(findings) => findings,
-            None => findings_of(launcher.warnings().await),
+        let diagnosis = match diagnosis {
+            Some(diagnosis) => diagnosis,
+            None => diagnosis_of(Vec::new(), launcher.warnings().await),
         };
         // This command has used the nodes' local tokens, so its remedies need one too.
-        if !findings.is_empty()
+        if !diagnosis.findings.is_empty()
             && matches!(self.connection.token.secret(), Ok(None))
             && let Some(node) = launcher.node_that_requires_tokens().await
         {
@@ -132,11 +134,12 @@ impl Status {
             hints::set_option("token-file", &node.dir.join(LOCAL_TOKEN_FILE).to_string_lossy());
         }
         if self.json {
-            return print_json(status, findings, schedule);
+            return print_json(status, diagnosis, schedule);
         }
         show::status(&status)?;
+        show::zones(&diagnosis)?;
         schedule.iter().try_for_each(show::last_backup)?;
-        show::findings(&findings)
+        show::findings(&diagnosis.findings)
     }
 
     async fn of_server(&self) -> Result<(), Failure> {
@@ -171,16 +174,16 @@ impl Status {
                     (cluster.map_err(Failure::from), schedule.ok())
                 }
             };
-        let (members, findings) = match diagnosis {
-            Some(diagnosis) => (diagnosis.nodes, diagnosis.findings),
+        let diagnosis = match diagnosis {
+            Some(diagnosis) => diagnosis,
             None => {
-                (members_of(cluster.as_ref().map_err(Failure::clone)?), findings_of(client.warnings().await?))
+                diagnosis_of(members_of(cluster.as_ref().map_err(Failure::clone)?), client.warnings().await?)
             }
         };
-        let nodes = nodes(&client, members).await;
+        let nodes = nodes(&client, diagnosis.nodes.clone()).await;
         let (shards, backups) = cluster.as_ref().map_or((&[][..], &[][..]), |it| (&it.shards, &it.backups));
         if self.json {
-            print_json(json!({ "nodes": nodes, "shards": shards, "backups": backups }), findings, schedule)?;
+            print_json(json!({ "nodes": nodes, "shards": shards, "backups": backups }), diagnosis, schedule)?;
         } else {
             let row = |node: &RemoteNode| {
                 let (role, health) = (node.role.as_str().to_owned(), node.health.as_str().to_owned());
@@ -190,11 +193,19 @@ impl Status {
             if cluster.is_ok() {
                 show::backups_and_shards(backups, shards)?;
             }
+            show::zones(&diagnosis)?;
             schedule.iter().try_for_each(show::last_backup)?;
-            show::findings(&findings)?;
+            show::findings(&diagnosis.findings)?;
         }
         cluster.map(drop)
     }
+}
+
+/// Stands in for the diagnosis that an older node cannot make.
+fn diagnosis_of(members: Vec<NodeState>, warnings: Vec<Warning>) -> Diagnosis {
+    let mut diagnosis = Diagnosis::default();
+    (diagnosis.nodes, diagnosis.findings) = (members, findings_of(warnings));
+    diagnosis
 }
 
 /// Returns the warnings of an older node, which are all about single points of failure.
@@ -211,14 +222,14 @@ pub(super) fn findings_of(warnings: Vec<Warning>) -> Vec<Finding> {
 
 fn print_json(
     status: impl Serialize,
-    mut findings: Vec<Finding>,
+    Diagnosis { mut findings, zones, .. }: Diagnosis,
     backup_schedule: Option<ScheduleStatus>,
 ) -> Result<(), Failure> {
     for finding in &mut findings {
         finding.remedy = hints::complete(&finding.remedy);
     }
     let warnings = findings.iter().filter_map(Finding::warning).collect();
-    let document = Document { status, warnings, findings: &findings, backup_schedule };
+    let document = Document { status, warnings, findings: &findings, zones: &zones, backup_schedule };
     print_line(&serde_json::to_string_pretty(&document).expect("texts and numbers"))
 }
 

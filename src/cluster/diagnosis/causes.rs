@@ -10,12 +10,14 @@ use crate::cluster::error_text::lacks_coordinators;
 
 /// Kinds of findings, and the kinds whose remedies also end them if both are about the same nodes.
 #[rustfmt::skip]
-const ENDED_WITH: [(&[Kind], &[Kind]); 5] = {
+const ENDED_WITH: [(&[Kind], &[Kind]); 6] = {
     use kinds::*;
     [
-        (&[NO_COORDINATOR_LEADER, NODE_DOWN, DISK_STALLED], &[SHARDS_UNAVAILABLE, NO_COORDINATOR_LEADER]),
+        (&[NO_COORDINATOR_LEADER, NODE_DOWN, DISK_STALLED],
+            &[SHARDS_UNAVAILABLE, NO_COORDINATOR_LEADER, ZONE_SILENT]),
+        (&[ZONE_SILENT], &[SHARDS_UNAVAILABLE]),
         (&[COORDINATORS_AT_RISK, SHARDS_AT_RISK, SHARDS_UNDER_REPLICATED],
-            &[NODE_DOWN, DISK_STALLED, DISK_FULL, STORE_DAMAGED, REPLICA_DIVERGED]),
+            &[ZONE_SILENT, NODE_DOWN, DISK_STALLED, DISK_FULL, STORE_DAMAGED, REPLICA_DIVERGED]),
         (&[REPLICA_LAGGING], &[DISK_FULL, DISK_STALLED, SLOW_SYNCS]),
         (&[SLOW_SYNCS, SLOW_COMMITS], &[DISK_STALLED, SLOW_SYNCS]),
         (&[STORE_DAMAGED], &[REPLICA_DIVERGED]),

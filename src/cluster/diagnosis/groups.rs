@@ -54,7 +54,12 @@ pub(super) struct Group {
     /// The voters by whether their nodes can vote.
     voters: Voters,
     /// The voters by whether the group can count on their replicas.
-    counted: Voters,
+    pub(super) counted: Voters,
+    /// The voters: two sets while they change.
+    pub(super) sets: Vec<BTreeSet<NodeId>>,
+    /// The voters that the map wants.
+    pub(super) planned: BTreeSet<NodeId>,
+    pub(super) leader: Option<NodeId>,
     outage: Option<Outage>,
     /// The nodes that an outage is due to.
     culprits: Vec<NodeId>,
@@ -66,7 +71,7 @@ impl Group {
         self.is_shard() && self.outage.is_some()
     }
 
-    fn is_shard(&self) -> bool {
+    pub(super) fn is_shard(&self) -> bool {
         self.voters.group != GroupId::COORDINATOR
     }
 
@@ -153,7 +158,8 @@ fn one(
         }
         None => (Some(Outage::Electing), Vec::new()),
     };
-    Group { voters, counted, outage, culprits }
+    let leader = leading.map(|(node, _)| *node).or(hidden_leader);
+    Group { voters, counted, sets, planned, leader, outage, culprits }
 }
 
 /// Says what a full disk means for the shards on it, which depends on their other replicas.
@@ -338,8 +344,7 @@ fn of_risk(nodes: &Nodes<'_>, alike: &[&Group]) -> Option<Finding> {
     let groups: Vec<Voters> = alike.iter().map(|group| group.counted.clone()).collect();
     let absent: BTreeSet<NodeId> = groups.iter().flat_map(|voters| &voters.down).copied().collect();
     let mut map = Cow::Borrowed(nodes.map);
-    let may_coordinate =
-        |node: &NodeId| nodes.runs(*node) && !nodes.report(*node).is_some_and(|report| report.is_only_worker);
+    let may_coordinate = |node: &NodeId| nodes.may_coordinate(*node);
     if groups.first()?.group == GroupId::COORDINATOR && !map.workers.keys().all(may_coordinate) {
         map.to_mut().workers.retain(|node, _| may_coordinate(node));
     }

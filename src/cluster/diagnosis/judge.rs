@@ -6,14 +6,15 @@ use quoring_api::{
     bodies::diagnosis::{Diagnosis, Finding, Severity},
     ids::NodeId,
 };
-use quoring_core::ring::map::ClusterMap;
+use quoring_core::ring::map::{ClusterMap, IndexedMap};
 
 use super::{
     causes, groups,
-    kinds::{self, DISK_FULL, NODE_NOT_READY, SHARDS_UNAVAILABLE},
+    kinds::{self, DISK_FULL, NODE_NOT_READY, SHARDS_UNAVAILABLE, ZONE_SILENT},
     nodes::{self, Answer, Nodes},
     tokens::Tokens,
     words,
+    zones::{home, layout::Layout, risks, silent},
 };
 
 /// The most findings of one kind and severity. The last one stands for all further nodes.
@@ -22,7 +23,7 @@ const MAX_FINDINGS_OF_A_KIND: usize = 6;
 /// Judges the cluster by the answers that the node `me` has got. Without a map, that node is no member, and
 /// can speak only for itself.
 pub(super) fn judge(
-    map: Option<&ClusterMap>,
+    map: Option<&IndexedMap>,
     me: NodeId,
     answers: &BTreeMap<NodeId, Answer>,
     tokens: &Tokens,
@@ -38,6 +39,12 @@ pub(super) fn judge(
                 full.detail +=
                     &format!(", so {}", groups::effect_of_full_disk(&nodes, &groups, &full.shards));
             }
+            for finding in findings.iter_mut().filter(|it| ZONE_SILENT.is(it)) {
+                silent::add_remedy(&nodes, finding);
+            }
+            let layout = Layout::new(map, &nodes, &groups);
+            findings.extend(risks::findings(&layout));
+            findings.extend(home::unknown(&layout));
             findings.extend(nodes.findings());
             findings.extend(groups::findings(&nodes, &groups, tokens));
             findings.extend(map.shards.is_empty().then(|| without_shards(map)));
@@ -45,6 +52,7 @@ pub(super) fn judge(
                 && !map.is_restoring()
                 && !groups.iter().any(groups::Group::is_unavailable_shard);
             diagnosis.nodes = nodes.states();
+            diagnosis.zones = layout.describe();
         }
         None => {
             for finding in findings.iter_mut().filter(|finding| NODE_NOT_READY.is(finding)) {

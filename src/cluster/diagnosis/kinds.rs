@@ -52,6 +52,7 @@ kinds! {
     CERTIFICATE_ABOUT_TO_EXPIRE = "certificate-about-to-expire" Critical 0;
     KEYSPACE_FULL = "keyspace-full" Critical 0;
     REQUESTS_FAILING = "requests-failing" Critical 5;
+    ZONE_SILENT = "zone-silent" Warning 0;
     NODE_DOWN = "node-down" Warning 0;
     NETWORK_CUT = "network-cut" Warning 0;
     STORE_DAMAGED = "store-damaged" Warning 0;
@@ -63,6 +64,8 @@ kinds! {
     COORDINATORS_AT_RISK = "coordinators-at-risk" Warning 0;
     SHARDS_AT_RISK = "shards-at-risk" Warning 0;
     SHARDS_UNDER_REPLICATED = "shards-under-replicated" Warning 0;
+    HOME_UNKNOWN = "home-unknown" Warning 0;
+    ZONE_AT_RISK = "zone-at-risk" Warning 0;
     BACKUP_FAILED = "backup-failed" Warning 0;
     BACKUP_OVERDUE = "backup-overdue" Warning 0;
     BACKUPS_LOST = "backups-lost" Warning 0;
@@ -118,11 +121,9 @@ mod tests {
             without_alert.remove(kind.name);
         }
         // A keyspace that needs a compaction has an alert once it is nearly full.
-        assert_eq!(
-            without_alert,
-            [KEYSPACE_NEEDS_COMPACTION.name, NETWORK_CUT.name, SHARD_TIME_AHEAD.name, SNAPSHOTS_RUNNING.name]
-                .into()
-        );
+        let others = [KEYSPACE_NEEDS_COMPACTION, NETWORK_CUT, SHARD_TIME_AHEAD, SNAPSHOTS_RUNNING];
+        let expected = others.into_iter().chain([ZONE_SILENT, ZONE_AT_RISK, HOME_UNKNOWN]);
+        assert_eq!(without_alert, expected.map(|kind| kind.name).collect());
         let manual = include_str!("../../../docs/operations/monitoring.md");
         for kind in ALL {
             assert!(manual.contains(&format!("`{}`", kind.name)), "{}", kind.name);

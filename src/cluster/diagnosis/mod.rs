@@ -23,3 +23,4 @@ pub(crate) mod survey;
 mod tests;
 mod tokens;
 pub(crate) mod words;
+pub(crate) mod zones;

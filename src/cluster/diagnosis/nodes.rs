@@ -112,6 +112,11 @@ impl<'a> Nodes<'a> {
         self.runs(node) && !self.report(node).is_some_and(is_stalled)
     }
 
+    /// Returns whether a worker could become a coordinator.
+    pub(super) fn may_coordinate(&self, node: NodeId) -> bool {
+        self.runs(node) && !self.report(node).is_some_and(|report| report.is_only_worker)
+    }
+
     pub(super) fn is_full(&self, node: NodeId) -> bool {
         self.report(node).is_some_and(|report| report.findings.iter().any(|finding| DISK_FULL.is(finding)))
     }
@@ -216,7 +221,8 @@ impl<'a> Nodes<'a> {
         }
     }
 
-    fn removal(&self, node: NodeId) -> String {
+    /// Says how to give up a node.
+    pub(super) fn removal(&self, node: NodeId) -> String {
         let [addr, seed] = [node, self.me].map(|node| quote(&self.addrs([node]).concat()).into_owned());
         let is_displaced = self.answers.get(&node) == Some(&Answer::Displaced);
         match (self.map.workers.get(&node), self.map.coordinators.contains_key(&node)) {

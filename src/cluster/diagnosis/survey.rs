@@ -31,7 +31,7 @@ pub(crate) const REPORT_CALL_TIMEOUT: Duration = Duration::from_millis(800);
 const SILENT_NODE_TIMEOUT: Duration = Duration::from_millis(150);
 const FULL_TRIAL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// With fewer coordinators than this, a remedy proposes further ones.
+/// With fewer coordinators than this, or with zones, a remedy may propose further ones.
 const SAFE_COORDINATORS: usize = 3;
 
 /// Returns the time for a node to answer. This node may have to connect to it first.
@@ -67,7 +67,9 @@ async fn survey(router: Router, silent: Arc<Mutex<BTreeMap<NodeId, Instant>>>, t
     let mut nodes = map.as_ref().map(|map| map.members()).unwrap_or_default();
     nodes.entry(me).or_default();
     silent.lock().retain(|_, since| began < *since + FULL_TRIAL_INTERVAL);
-    let needs_coordinators = map.as_ref().is_some_and(|map| map.coordinators.len() < SAFE_COORDINATORS);
+    let needs_coordinators = map.as_ref().is_some_and(|map| {
+        map.coordinators.len() < SAFE_COORDINATORS || map.workers.values().any(|worker| worker.zone.is_some())
+    });
     let (short, full) = (SILENT_NODE_TIMEOUT + router.clock().distance(), report_call_time(&router));
     let ask_in_time = async |node: NodeId| {
         let time = if silent.lock().contains_key(&node) { short } else { full };
@@ -93,7 +95,7 @@ async fn survey(router: Router, silent: Arc<Mutex<BTreeMap<NodeId, Instant>>>, t
         (node, answer.unwrap_or(Answer::Silent(None)))
     };
     let answers = join_all(nodes.into_keys().map(&ask_in_time)).await.into_iter().collect();
-    judge(map.as_ref().map(|map| &***map), me, &answers, &tokens)
+    judge(map.as_deref(), me, &answers, &tokens)
 }
 
 /// Returns whether a node refuses a call that every possible coordinator answers.

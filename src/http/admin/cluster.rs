@@ -13,7 +13,7 @@ use quoring_api::{
             AnyLedArcs, Draining, Labels, ListedNode, NodeList, Role, RowLocation, Split, Target, Targets,
             TimeReset,
         },
-        diagnosis::Finding,
+        diagnosis::{Finding, Zones},
         status::LinkedCluster,
     },
     ids::{GroupId, NodeId, Position, WorkerId},
@@ -78,17 +78,25 @@ pub(crate) struct ClusterStatus {
     /// What is wrong, as in `GET /cluster/diagnosis`. An older node omits this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     findings: Option<Vec<Finding>>,
+    #[serde(flatten)]
+    zones: Zones,
 }
 
 /// `GET /cluster`.
 pub(crate) async fn status(call: Call) -> Result<Response, Problem> {
     let (cluster, diagnosis) =
         tokio::join!(call.backend().coordinate(GetCluster, call.deadline), call.gateway.diagnose());
-    let (mut cluster, findings) = (cluster?, diagnosis.ok().map(|diagnosis| diagnosis.findings.clone()));
+    let mut cluster = cluster?;
+    let (findings, zones) = diagnosis.ok().map(|it| (it.findings.clone(), it.zones.clone())).unzip();
     let ((), index) = tokio::join!(super::load::add_to(&mut cluster, &call), super::index::progress(&call));
     let warnings = findings.iter().flatten().filter_map(Finding::warning).collect();
     let released = LinkedCluster { cluster, urls: call.gateway.node.public_urls(), warnings, index };
-    response::json(&ClusterStatus { released, build: Some(BUILD), findings })
+    response::json(&ClusterStatus {
+        released,
+        build: Some(BUILD),
+        findings,
+        zones: zones.unwrap_or_default(),
+    })
 }
 
 /// `GET /ring`: where a row, or a key, lives.

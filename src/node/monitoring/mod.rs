@@ -16,3 +16,4 @@ pub(super) mod state;
 mod symptoms;
 mod tenants;
 mod transfers;
+mod zones;

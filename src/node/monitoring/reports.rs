@@ -9,6 +9,7 @@ use super::{
     backups, debug, faults,
     leaders::{self, PeerContacts},
     state::Monitor,
+    zones,
 };
 use crate::{
     cluster::rpc::monitoring::{Interval, Report},
@@ -47,7 +48,13 @@ pub(in crate::node) async fn report(roles: &Roles) -> Result<Report, Error> {
         is_secure: node.links.requires_tls(),
         is_ready: roles.ready().is_ok(),
         vitals,
-        findings: [faults::present(roles), backups::findings(roles), measured.findings].concat(),
+        findings: [
+            faults::present(roles),
+            backups::findings(roles),
+            zones::findings(roles),
+            measured.findings,
+        ]
+        .concat(),
         replicas: leaders::views(node, &contacts),
         hears: contacts.hears,
         misses: contacts.misses,

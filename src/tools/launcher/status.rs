@@ -6,10 +6,7 @@ use futures_util::{
     FutureExt as _,
     future::{join, join_all, select_ok},
 };
-use quoring_api::bodies::{
-    backups::ScheduleStatus,
-    diagnosis::{Diagnosis, Finding},
-};
+use quoring_api::bodies::{backups::ScheduleStatus, diagnosis::Diagnosis};
 use quoring_client::Client;
 use quoring_core::coordinator::{
     backups::Job,
@@ -98,9 +95,9 @@ impl Launcher {
         asked.ok().map(|(status, _)| status)
     }
 
-    /// Returns the findings of the node that has heard from the most others, and those that nodes outside its
-    /// reach have about themselves. It is `None` if no node makes a diagnosis.
-    pub(crate) async fn findings(&self) -> Option<Vec<Finding>> {
+    /// Returns the diagnosis of the node that has heard from the most others, with the findings that nodes
+    /// outside its reach have about themselves. It is `None` if no node makes a diagnosis.
+    pub(crate) async fn diagnosis(&self) -> Option<Diagnosis> {
         let clients: Vec<_> = self.nodes().iter().map(|spec| self.probe(spec)).collect();
         let mut all: Vec<_> =
             join_all(clients.iter().map(Client::diagnosis)).await.into_iter().flatten().collect();
@@ -112,8 +109,8 @@ impl Launcher {
                 .collect::<Vec<_>>()
         };
         all.sort_by_cached_key(|diagnosis| reporters(diagnosis).len());
-        let best = all.pop()?;
-        let (known, mut findings) = (reporters(&best), best.findings);
+        let mut best = all.pop()?;
+        let (known, findings) = (reporters(&best), &mut best.findings);
         for mut finding in all.into_iter().flat_map(|other| other.findings) {
             // Each node numbers the causes by itself.
             finding.cause = None;
@@ -124,7 +121,7 @@ impl Launcher {
             }
         }
         findings.sort_by_key(|finding| Reverse(finding.severity));
-        Some(findings)
+        Some(best)
     }
 
     /// Returns the first node that answers, and refuses a caller without a token.

@@ -16,3 +16,4 @@ mod secret;
 mod tls;
 mod wiped;
 mod workers;
+mod zones;

@@ -1,6 +1,6 @@
 //! The body of `/cluster/diagnosis`: what is wrong with the cluster, and how each node fares.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,50 @@ pub struct Diagnosis {
     pub linearizable: bool,
     /// The nodes of the asked node's map, and that node itself.
     pub nodes: Vec<NodeState>,
+    /// The zones, and which losses the cluster survives.
+    #[serde(flatten)]
+    pub zones: Zones,
+}
+
+/// The zones of a cluster. An older node omits these fields.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct Zones {
+    /// The setting `home_zones`: the zones in which the leaders are kept, the preferred one first.
+    #[serde(default)]
+    #[schemars(skip_serializing_if = "Vec::is_empty")]
+    pub home_zones: Vec<String>,
+    /// The zone of each coordinator that has one, by the coordinator's number.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub coordinator_zones: BTreeMap<String, String>,
+    /// Each zone that a node has, by name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub zones: Vec<ZoneState>,
+}
+
+/// A zone, and what its loss would stop at this moment.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = open)]
+#[non_exhaustive]
+pub struct ZoneState {
+    /// The zone's name.
+    pub name: String,
+    /// The number of its workers.
+    pub workers: u32,
+    /// The number of its workers that run.
+    pub workers_up: u32,
+    /// The number of its coordinators.
+    pub coordinators: u32,
+    /// The number of replicas that its workers should have.
+    pub replicas: u32,
+    /// The number of shards that its workers lead.
+    pub leaders: u32,
+    /// Whether the coordinators and all shards would have their majorities without it.
+    pub survives_loss: bool,
+    /// Whether the coordinators would lack a majority. A coordinator without a zone counts as lost, too.
+    pub loss_stops_coordinators: bool,
+    /// The number of shards that would lack a majority.
+    pub loss_stops_shards: u32,
 }
 
 /// How urgent a finding or an event is, from the least to the most.

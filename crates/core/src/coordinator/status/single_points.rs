@@ -7,7 +7,11 @@ use std::collections::BTreeSet;
 pub use quoring_api::bodies::status::Warning;
 use quoring_api::ids::{GroupId, NodeId};
 
-use crate::{coordinator::observed::Observed, quorum::is_majority, ring::map::ClusterMap};
+use crate::{
+    coordinator::observed::Observed,
+    quorum::is_majority,
+    ring::map::{ClusterMap, Worker},
+};
 
 /// The fewest voters that survive the loss of one.
 const SAFE_VOTERS: usize = 3;
@@ -77,10 +81,8 @@ fn of_coordinators(map: &ClusterMap, Voters { up, down, .. }: &Voters) -> Warnin
         (up, down) => format!("only {up} of {} answer", up + down),
     };
     let missing = SAFE_VOTERS.saturating_sub(map.coordinators.len());
-    let is_free = |node: &NodeId| !map.coordinators.contains_key(node);
-    let free = map.workers.iter().filter(|(node, worker)| is_free(node) && !worker.draining).take(missing);
-    let steps: Vec<_> =
-        free.map(|(_, worker)| format!("run `quoring coordinators add {}`", quoted(&worker.addr))).collect();
+    let add = |worker: &&Worker| format!("run `quoring coordinators add {}`", quoted(&worker.addr));
+    let steps: Vec<_> = further_coordinators(map, missing).iter().map(add).collect();
     let remedy = if let Some(lost) = down.iter().find_map(addr) {
         let removal = format!("quoring coordinators remove {}", quoted(lost));
         format!("restart the one at {lost}; if it is lost for good, run `{removal}`")
@@ -93,6 +95,24 @@ fn of_coordinators(map: &ClusterMap, Voters { up, down, .. }: &Voters) -> Warnin
     };
     let nodes = one_of(up.iter().filter_map(addr));
     Warning { detail: format!("the loss of {nodes} {STOPS_COORDINATORS}, as {why}"), remedy }
+}
+
+/// Chooses up to `count` workers to become coordinators, each in a zone that has the fewest.
+fn further_coordinators(map: &ClusterMap, count: usize) -> Vec<&Worker> {
+    let seated = map.coordinators.keys().filter_map(|node| map.workers.get(node));
+    let mut chosen: Vec<&Worker> = Vec::new();
+    for _ in 0..count {
+        let free = map.workers.iter().filter(|(node, worker)| {
+            !map.coordinators.contains_key(node) && !worker.draining && !chosen.contains(worker)
+        });
+        let neighbours = |worker: &&Worker| {
+            let others = seated.clone().chain(chosen.iter().copied());
+            others.filter(|other| other.zone.is_some() && other.zone == worker.zone).count()
+        };
+        let next = free.map(|(_, worker)| worker).min_by_key(neighbours);
+        chosen.extend(next);
+    }
+    chosen
 }
 
 fn of_degraded_shards(map: &ClusterMap, shards: &[&Voters]) -> Option<Warning> {
@@ -158,7 +178,10 @@ mod tests {
     use super::*;
     use crate::{
         config::Settings,
-        ring::map::{Coordinator, Worker, sample::CLUSTER_ID},
+        ring::map::{
+            Coordinator,
+            sample::{CLUSTER_ID, MapBuilder},
+        },
     };
 
     /// Returns the warnings about a cluster whose first nodes coordinate, and whose one shard is on the first
@@ -197,6 +220,17 @@ mod tests {
         `quoring coordinators add n:2`, then run `quoring coordinators add n:3`; that works for serve nodes, and \
         not for plain workers";
         assert_eq!(said(1, 4, 3, &[]), [expected]);
+    }
+
+    #[test]
+    fn further_coordinators_are_chosen_in_further_zones() {
+        let mut map = MapBuilder::new(Settings::default()).workers("w", 1..=5).build();
+        for (worker, zone) in map.workers.values_mut().zip(["a", "a", "b", "b", "c"]) {
+            worker.zone = Some(zone.to_owned());
+        }
+        map.coordinators.insert(NodeId(1), Coordinator { addr: "n:1".into(), store: StoreId::default() });
+        let chosen: Vec<_> = further_coordinators(&map, 2).iter().map(|worker| worker.id.as_str()).collect();
+        assert_eq!(chosen, ["w3", "w5"]);
     }
 
     #[test]

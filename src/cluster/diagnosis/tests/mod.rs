@@ -1,5 +1,7 @@
 //! Tests of the judge: which answers give which words.
 
+mod zones;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -11,9 +13,9 @@ use quoring_api::{
     ids::{GroupId, NodeId},
 };
 use quoring_core::{
-    config::Settings,
+    config::{ClusterOptions, Settings, WithOptions},
     quorum::fitness::Lack,
-    ring::map::{ClusterMap, Coordinator, sample::MapBuilder},
+    ring::map::{ClusterMap, Coordinator, IndexedMap, sample::MapBuilder},
 };
 
 use super::{causes, fitness::infer, judge::judge, kinds::*, nodes::Answer, tokens::Tokens};
@@ -23,6 +25,7 @@ use crate::cluster::rpc::monitoring::{ReplicaView, Report};
 /// group leads it.
 struct Scene {
     map: ClusterMap,
+    options: ClusterOptions,
     answers: BTreeMap<NodeId, Answer>,
     tokens: Tokens,
 }
@@ -54,7 +57,12 @@ impl Scene {
             report.vitals.uptime_ms = 60_000;
             (*node, Answer::Report(Box::new(report)))
         };
-        Self { answers: map.workers.keys().map(report).collect(), map, tokens: Tokens::default() }
+        Self {
+            answers: map.workers.keys().map(report).collect(),
+            map,
+            options: ClusterOptions::default(),
+            tokens: Tokens::default(),
+        }
     }
 
     fn three() -> Self {
@@ -89,8 +97,12 @@ impl Scene {
         self
     }
 
+    fn indexed(&self) -> IndexedMap {
+        WithOptions::new(self.map.clone(), self.options.clone()).into()
+    }
+
     fn judge(&self) -> Diagnosis {
-        judge(Some(&self.map), NodeId(1), &self.answers, &self.tokens)
+        judge(Some(&self.indexed()), NodeId(1), &self.answers, &self.tokens)
     }
 }
 
