@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     cluster::{
-        diagnosis::{history::Historian, survey::Surveyor},
+        diagnosis::{history::Historian, round_trips::Rangefinder, survey::Surveyor},
         router::{Router, reach::Reach},
     },
     runtime::{
@@ -188,6 +188,7 @@ pub(super) struct Inspection {
     pub(super) router: Router,
     pub(super) surveyor: Surveyor,
     pub(super) historian: Historian,
+    pub(super) rangefinder: Rangefinder,
 }
 
 impl Gateway {
@@ -240,6 +241,7 @@ impl Context {
             router: router.clone(),
             surveyor: Surveyor::new(router.clone()),
             historian: Historian::new(router.clone()),
+            rangefinder: Rangefinder::new(router.clone()),
         });
         Self(Arc::new(Gateway {
             inspection,

@@ -54,7 +54,7 @@ use super::{
         control, data, op, open_ended_data, run,
     },
 };
-use crate::cluster::diagnosis::history::History;
+use crate::cluster::diagnosis::{history::History, round_trips::RoundTrips};
 
 type Issued = WithSecret<'static, IssuedToken>;
 
@@ -211,6 +211,10 @@ pub(super) static ROUTES: &[Route] = &[
     control("/cluster/load", Tag::Cluster, About::Cluster, &[
         op(Get, "Show ten minutes of the hottest shards", run!(load::get), Observe, Reads)
             .with(&[Limit], Nothing, Shows(of::<Load>), &[200]),
+    ]),
+    control("/cluster/zones", Tag::Cluster, About::Cluster, &[
+        op(Get, "Show the round trips between zones", run!(inspect::zones), Observe, Reads)
+            .with(&[], Nothing, Shows(of::<RoundTrips>), &[200]),
     ]),
     control("/cluster/settings", Tag::Cluster, About::Cluster, &[
         op(Get, "Show the settings", run!(settings::get), Observe, Reads)

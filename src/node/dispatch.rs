@@ -41,7 +41,7 @@ use crate::{
             coordinator::{Admit, GetBootstrapState, RequestPromise},
             load::{ReadCounters, SampleRequests},
             merge::{FillTarget, FreezeSource, FreezeWithFloor, StartTarget, WeighSource},
-            monitoring::{AddEvents, ListEvents, ReadDebugReport, ReadHistory, ReadReport},
+            monitoring::{AddEvents, ListEvents, ReadDebugReport, ReadHistory, ReadReport, ReadRoundTrips},
             names::{PrepareIndex, ReadIndexes},
             node::{
                 AnnounceUrl, ClockReading, FindOriginal, GetMap, InstallMap, Introduce, ReadClock,
@@ -192,6 +192,7 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
 
         ReadReport(_) => reports::report(roles).await,
         ReadHistory(_) => reports::history(roles),
+        ReadRoundTrips(_) => Ok(node.contacts.lock().round_trip_micros(Instant::now())),
         ReadDebugReport(_) => reports::debug_report(roles),
         AddEvents(AddEvents(events)) => {
             node.events.add(events);

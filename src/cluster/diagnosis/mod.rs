@@ -18,6 +18,7 @@ mod judge;
 pub(crate) mod kinds;
 mod latest;
 mod nodes;
+pub(crate) mod round_trips;
 pub(crate) mod survey;
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,7 @@
 //! Calls that inform operators. Every node with a gateway answers them, and no decision depends on them. They
 //! need no cluster version: a binary that lacks them answers with an error, which shows that it runs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quoring_api::{
     bodies::{
@@ -21,6 +21,7 @@ calls! {
     190 ReadDebugReport => String;
     191 AddEvents => u64;
     192 ListEvents => Vec<Event>;
+    193 ReadRoundTrips => MicrosByPeer;
 }
 
 /// Returns what a node knows about itself.
@@ -103,6 +104,13 @@ pub(crate) struct Interval {
     pub(crate) within: Vec<u64>,
 }
 
+/// Returns a node's latest round trip to each peer that still answers it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReadRoundTrips;
+
+/// Round trips in microseconds.
+pub(crate) type MicrosByPeer = BTreeMap<NodeId, u64>;
+
 /// Returns what a bug report needs of a node, as JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReadDebugReport;
@@ -164,8 +172,9 @@ mod tests {
             row(ReadDebugReport, "", &"j".to_owned(), "01 'j'"),
             row(AddEvents(vec![event.clone()]), events_text, &7, "07"),
             row(ListEvents { limit: 2, kind: Some("k".into()) }, "02 01 01 'k'", &vec![event], events_text),
+            row(ReadRoundTrips, "", &[(NodeId(4), 5)].into(), "01 | 04 05"),
         ];
-        assert_eq!(rows, [188, 189, 190, 191, 192]);
+        assert_eq!(rows, [188, 189, 190, 191, 192, 193]);
         assert_eq!(rows, METHODS, "a call without a row");
     }
 }

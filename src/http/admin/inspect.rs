@@ -45,6 +45,11 @@ pub(crate) async fn history(call: Call) -> Result<Response, Problem> {
     response::json(&*call.gateway.inspection()?.historian.history().await?)
 }
 
+/// `GET /cluster/zones`.
+pub(crate) async fn zones(call: Call) -> Result<Response, Problem> {
+    response::json(&*call.gateway.inspection()?.rangefinder.round_trips().await?)
+}
+
 /// `GET /cluster/debug`. Only members are asked, so the parameter leads to no other host.
 pub(crate) async fn debug(call: Call) -> Result<Response, Problem> {
     let (params, router) = (call.params()?, &call.gateway.inspection()?.router);

@@ -142,7 +142,7 @@ async fn every_route_admits_the_callers_of_the_matrix() {
             let response = server.ask(secret, &request, &body).await;
             let is_refused = matches!(response.status, 401 | 403);
             // The model has no nodes to ask for their reports.
-            let asks_nodes = ["/diagnosis", "/events", "/history", "/debug", "/keyspaces"]
+            let asks_nodes = ["/diagnosis", "/events", "/history", "/zones", "/debug", "/keyspaces"]
                 .iter()
                 .any(|it| label.contains(it));
             let is_served = response.status < 500 || (asks_nodes && response.status == 503);

@@ -128,15 +128,15 @@ fn poll(node: &Arc<Node>, peer: NodeId, polls: &Arc<Mutex<Polls>>, news: &Arc<No
     }
     let (tasks, node, polls, news) = (&node.tasks, node.clone(), polls.clone(), news.clone());
     tasks.spawn("read a clock", async move {
-        let (deadline, sent_ms) =
-            (Instant::now() + Duration::from_millis(MAX_ROUND_TRIP_MS), node.host.clock().elapsed_ms());
-        let answer = node.router.fetch_clock(peer, deadline).await;
+        let (sent, sent_ms) = (Instant::now(), node.host.clock().elapsed_ms());
+        let answer = node.router.fetch_clock(peer, sent + Duration::from_millis(MAX_ROUND_TRIP_MS)).await;
         polls.lock().in_flight.remove(&peer);
         if matches!(answer, Ok(_) | Err(Error::Busy(_))) {
             node.contacts.lock().record_reply(peer);
         }
         match answer {
             Ok(reading) => {
+                node.contacts.lock().record_round_trip(peer, sent..Instant::now());
                 node.host.clock().record_sample(peer, sent_ms, reading.wall, reading.stamp);
                 // Only the first agreement is urgent.
                 if node.host.clock().stamp().is_none() {

@@ -8,6 +8,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     time::Duration,
 };
 
@@ -16,6 +17,9 @@ use tokio::time::Instant;
 
 /// The most that one tick adds to [`RunningTime`]: several intervals of either loop that ticks.
 const MAX_TICK: Duration = Duration::from_secs(1);
+
+/// An older round trip says nothing about the present. A peer is asked every second, and has one to answer.
+const ROUND_TRIP_LIFETIME: Duration = Duration::from_secs(3);
 
 /// The time during which this process has run, measured by its own ticks. A process that was stopped or
 /// starved received nothing in the meantime, which says nothing about the other nodes.
@@ -51,6 +55,8 @@ pub(in crate::node) struct Contacts {
     answered: BTreeMap<NodeId, Duration>,
     /// By peer: the last running time at which its process was known to have ended.
     ended: BTreeMap<NodeId, Duration>,
+    /// By peer: from the call to the answer, in the last exchange that succeeded. Only operators see it.
+    round_trips: BTreeMap<NodeId, Range<Instant>>,
 }
 
 impl Contacts {
@@ -59,6 +65,7 @@ impl Contacts {
         self.running.tick(now);
         let total = self.running.total();
         self.answered.retain(|peer, _| peers.contains(peer));
+        self.round_trips.retain(|peer, _| peers.contains(peer));
         for peer in peers {
             self.answered.entry(*peer).or_insert(total);
         }
@@ -69,6 +76,16 @@ impl Contacts {
         if let Some(answered) = self.answered.get_mut(&peer) {
             *answered = self.running.total();
         }
+    }
+
+    pub(in crate::node) fn record_round_trip(&mut self, peer: NodeId, exchange: Range<Instant>) {
+        self.round_trips.insert(peer, exchange);
+    }
+
+    /// Returns the microseconds of the last round trip to each peer that still answers.
+    pub(in crate::node) fn round_trip_micros(&self, now: Instant) -> BTreeMap<NodeId, u64> {
+        let recent = self.round_trips.iter().filter(|(_, exchange)| now < exchange.end + ROUND_TRIP_LIFETIME);
+        recent.map(|(peer, exchange)| (*peer, (exchange.end - exchange.start).as_micros() as u64)).collect()
     }
 
     /// Notes the peers whose processes have ended. Returns them, with those that were so `within` this time.
@@ -106,6 +123,15 @@ mod tests {
             Vec::from_iter(contacts.lately_ended(|peer| peer == NodeId(4) && second <= 1, 2 * SECOND))
         });
         assert_eq!(remembered, [vec![NodeId(4)], vec![NodeId(4)], vec![NodeId(4)], vec![]]);
+    }
+
+    #[test]
+    fn a_peer_that_stops_answering_has_no_round_trip() {
+        let (mut contacts, start) = (Contacts::default(), Instant::now());
+        let end = start + Duration::from_millis(30);
+        contacts.record_round_trip(NodeId(4), start..end);
+        assert_eq!(contacts.round_trip_micros(end + SECOND), BTreeMap::from([(NodeId(4), 30_000)]));
+        assert_eq!(contacts.round_trip_micros(end + ROUND_TRIP_LIFETIME), BTreeMap::new());
     }
 
     #[test]

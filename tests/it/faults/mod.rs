@@ -29,6 +29,7 @@ mod remedies;
 mod restored_leases;
 mod restores;
 mod rotten_backups;
+mod round_trips;
 mod schedules;
 mod shard_load;
 mod sizes;
