@@ -45,10 +45,10 @@ class Console:
         if message.type == "error" and not message.text.startswith("Failed to load resource"):
             self.errors.append(message.text)
 
-    def call(self, method, path, body=None, content_type=None, key=None, status=None):
+    def call(self, method, path, body=None, content_type=None, key=None, status=None, tag=None):
         """Sends a request past the browser, and returns the body: parsed if it is JSON."""
         bearer = self.secret and f"Bearer {self.secret}"
-        headers = {"Content-Type": content_type, "Idempotency-Key": key, "Authorization": bearer}
+        headers = {"Content-Type": content_type, "Idempotency-Key": key, "Authorization": bearer, "If-Match": tag}
         body = json.dumps(body) if isinstance(body, (dict, list)) else body
         connection = http.client.HTTPSConnection(self.addr, context=ssl.create_default_context(cafile=AUTHORITY))
         connection.request(method, path, body, {name: value for name, value in headers.items() if value})

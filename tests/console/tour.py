@@ -27,6 +27,9 @@ def a_link_from_another_site_opens_its_view(c):
     vitals = re.compile(r"\d+\.\d+\.\d.*\d (s|min).*cores.*MiB of.*left")
     expect(c.card("Machines").locator("tbody tr")).to_contain_text([vitals] * 4)
     expect(c.page).to_have_url(f"https://{c.addr}/#/nodes")
+    # This cluster has no zones; zones.py tours one that has.
+    expect(c.page.locator("main h2")).to_have_text(["Machines", "Workers", "Coordinators"])
+    expect(c.page.locator("tr.group")).to_have_count(0)
     c.look("nodes")
 
 

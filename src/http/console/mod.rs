@@ -32,7 +32,7 @@ static SCRIPTS: &[(&str, &str)] = embed! {
     "base/api.js" "base/dialog.js" "base/dom.js" "base/format.js" "base/parts.js" "base/route.js"
     "cluster/backups.js" "cluster/charts.js" "cluster/findings.js" "cluster/keyspaces.js" "cluster/live.js"
     "cluster/machines.js" "cluster/nodes.js" "cluster/overview.js" "cluster/plan.js" "cluster/reading.js"
-    "cluster/ring.js" "cluster/shards.js" "cluster/sparkline.js" "cluster/tokens.js"
+    "cluster/ring.js" "cluster/shards.js" "cluster/sparkline.js" "cluster/tokens.js" "cluster/zones.js"
     "data/browser.js" "data/bytes.js" "data/changes.js" "data/consul.js" "data/editor.js" "data/folders.js"
     "data/leases.js" "data/reads.js" "data/row.js" "data/store.js" "data/value.js"
 };

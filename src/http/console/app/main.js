@@ -13,6 +13,7 @@ import { nodesView } from "../cluster/nodes.js";
 import { overview } from "../cluster/overview.js";
 import { refreshShards, shardsView } from "../cluster/shards.js";
 import { refreshTokens, tokensView } from "../cluster/tokens.js";
+import { refreshRoundTrips } from "../cluster/zones.js";
 import { dataView } from "../data/browser.js";
 import { unfollow } from "../data/changes.js";
 import { consulView } from "../data/consul.js";
@@ -52,7 +53,7 @@ const refreshOverview = () => Promise.all([refreshShards(), refreshSchedule()]);
 const VIEWS = [
   { id: "overview", title: "Overview", draw: ofNodes(overview), refresh: refreshOverview, ...OBSERVING },
   { id: "shards", title: "Shards", draw: ofCluster(shardsView), refresh: refreshShards, ...OBSERVING },
-  { id: "nodes", title: "Nodes", draw: ofNodes(nodesView), ...OBSERVING },
+  { id: "nodes", title: "Nodes", draw: ofNodes(nodesView), refresh: refreshRoundTrips, ...OBSERVING },
   { id: "data", title: "Data", draw: ofData(dataView), ...READING },
   { id: "backups", title: "Backups", draw: ofCluster(backupsView), refresh: refreshBackups, ...OBSERVING },
   { id: "leases", title: "Leases", draw: ofData(leasesView), isPolled: true, ...READING },

@@ -15,14 +15,20 @@ export function card(title, tools, ...content) {
   return h("section.card", { key: title, "aria-label": title }, header, content);
 }
 
-/** `columns` maps each heading to the classes of its cells and a function from an item to their content. */
-export function table(columns, items, keyOf = (item) => item.id) {
+/**
+ * `columns` maps each heading to the classes of its cells and a function from an item to their content.
+ * `groups` has the `headings` by the key of each group, in their order, and tells the key `of` an item.
+ */
+export function table(columns, items, keyOf = (item) => item.id, groups = null) {
   const all = Object.entries(columns);
   const row = (item) => h("tr", { key: keyOf(item) },
     all.map(([name, [classes, cell]]) => h("td", { class: classes, "data-label": name }, h("div", cell(item)))));
+  const members = groups && Map.groupBy(items, groups.of);
+  const group = ([key, heading]) => members.has(key) && h("tbody", { key: JSON.stringify(key) },
+    h("tr.group", h("th", { colspan: all.length, scope: "rowgroup" }, heading)), members.get(key).map(row));
   return h("table.records",
     h("thead", h("tr", all.map(([name, [classes]]) => h("th", { class: classes, scope: "col" }, name)))),
-    h("tbody", items.map(row)));
+    groups ? [...groups.headings].map(group) : h("tbody", items.map(row)));
 }
 
 /** Returns the buttons that `load` other pages of a list, if it has any. */

@@ -5,11 +5,12 @@ import { duration, size } from "../base/format.js";
 import { badge, card, table } from "../base/parts.js";
 import { findings, fresh, live, pageOf, workerName } from "./live.js";
 import { isRisk, LEVELS } from "./reading.js";
+import { byZone, coordinatorZone } from "./zones.js";
 
 const STATES = { ready: "good", running: "idle", unready: "warn", down: "bad", unreachable: "bad" };
 
 /** The kinds of findings that are about groups, and name nodes only as their members. */
-const OF_GROUPS = ["shards-unavailable", "no-coordinator-leader", "shards-under-replicated"];
+const OF_GROUPS = ["shards-unavailable", "no-coordinator-leader", "shards-under-replicated", "zone-silent"];
 
 /** A node that is ready shows its worst finding, such as a full disk. */
 function state({ addr, state }) {
@@ -38,5 +39,10 @@ const COLUMNS = {
     gauge(disk_bytes - room_bytes, disk_bytes, `${size(room_bytes)} of ${size(disk_bytes)} left`)))],
 };
 
-export const machines = () =>
-  live.diagnosis && fresh(card("Machines", null, table(COLUMNS, live.diagnosis.nodes, ({ node }) => node)));
+/** Without the `cluster`, the machines are not grouped. */
+export function machines(cluster) {
+  const zones = new Map(cluster?.workers.map(({ node, zone }) => [node, zone]));
+  const groups = byZone(cluster, ({ node }) => zones.get(node) ?? coordinatorZone(cluster, node));
+  return live.diagnosis &&
+    fresh(card("Machines", null, table(COLUMNS, live.diagnosis.nodes, ({ node }) => node, groups)));
+}

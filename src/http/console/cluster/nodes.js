@@ -8,6 +8,7 @@ import { coordinatorsOf, live, pageOf, workerName } from "./live.js";
 import { machines } from "./machines.js";
 import { order } from "./plan.js";
 import { heat } from "./reading.js";
+import { byZone, coordinatorZone, roundTripsCard, zonesCard } from "./zones.js";
 
 /** Ids that have only pinged come last. */
 const MAX_WORKERS_SHOWN = 1000;
@@ -27,17 +28,18 @@ export function workerTable(cluster, workers, moreColumns) {
   const sum = (amount) => cluster.shards.reduce((sum, shard) => sum + amount(shard), 0);
   if (!workers.length) return empty("There is no worker. Start one with quoring worker.");
   const hidden = workers.length - MAX_WORKERS_SHOWN;
+  const groups = byZone(cluster, ({ zone }) => zone);
   return [table({
     Worker: ["wraps", ({ id }) => h("strong", { title: id }, workerName(id))],
     State: ["xl", (worker) => workerState(worker, cluster)],
     Address: ["wide wraps", link],
-    Zone: ["m wraps", ({ zone }) => zone ?? "–"],
+    ...(!groups && { Zone: ["m wraps", ({ zone }) => zone ?? "–"] }),
     Leads: ["number s", ({ leads }) => leads],
     Holds: ["number s", ({ holds }) => holds],
     "Requests/s": ["number m", ({ id }) => number(sum((shard) => (shard.leader === id ? heat(shard) : 0)))],
     Flushed: ["number m", ({ id }) => size(sum((shard) => (shard.voters?.includes(id) ? shard.bytes : 0)))],
     ...moreColumns,
-  }, workers.toSorted((a, b) => b.joined - a.joined).slice(0, MAX_WORKERS_SHOWN)),
+  }, workers.toSorted((a, b) => b.joined - a.joined).slice(0, MAX_WORKERS_SHOWN), ({ id }) => id, groups),
   hidden > 0 && empty(`${hidden} more are in GET /cluster.`)];
 }
 
@@ -65,17 +67,20 @@ function coordinators(cluster) {
   const question = field("Address", { name: "addr", required: true, placeholder: "HOST:PORT" },
     "Start it first, on an empty directory: quoring coordinator PORT --join");
   const add = order("Add", "a coordinator", ({ addr }) => ({ add_coordinators: [addr.trim()] }), { question });
+  const groups = byZone(cluster, ({ id }) => coordinatorZone(cluster, id));
   return card("Coordinators", add, table({
     Coordinator: ["", ({ id }) => h("strong", id)],
     State: ["xl", state],
     Address: ["wide wraps", link],
     Role: ["rest", role],
     ...orders(remove),
-  }, [...coordinatorsOf(cluster), ...leaving]));
+  }, [...coordinatorsOf(cluster), ...leaving], ({ id }) => id, groups));
 }
 
 export const nodesView = (cluster) => [
-  machines(),
+  zonesCard(cluster),
+  roundTripsCard(cluster),
+  machines(cluster),
   cluster && card("Workers", null, workerTable(cluster, cluster.workers, orders(workerActions))),
   cluster && coordinators(cluster),
 ];

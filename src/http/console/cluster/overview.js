@@ -1,4 +1,4 @@
-// The first view: the findings, the totals, the ring, the events, the charts, the hottest shards and the workers.
+// The first view: the findings, the totals, the ring, the events, the charts, the zones, hot shards and workers.
 
 import { now } from "../base/api.js";
 import { h } from "../base/dom.js";
@@ -14,6 +14,7 @@ import { workerTable } from "./nodes.js";
 import { LEVELS, describeMove, shardState } from "./reading.js";
 import { ring } from "./ring.js";
 import { shardTable, sorted } from "./shards.js";
+import { zonesCard } from "./zones.js";
 
 const HOTTEST_SHARDS = 8;
 const MAX_MOVES_SHOWN = 20;
@@ -79,6 +80,7 @@ export function overview(cluster) {
       card("Ring", h("small", "leader outside, followers inside"), ring(cluster), h("p.legend", legend)),
       activity(cluster)),
     fresh(charts()),
+    zonesCard(cluster),
     otherFindings(),
     card("Hottest shards", h("a", { href: href("shards") }, "All shards"),
       shardTable(cluster, sorted(cluster.shards).slice(0, HOTTEST_SHARDS))),

@@ -66,6 +66,7 @@ export function shardState(shard, cluster) {
 export const LEVELS = { critical: "bad", warning: "warn", notice: "idle" };
 
 export const isRisk = ({ kind }) => kind.endsWith("-at-risk");
+const isOfZone = ({ kind }) => kind === "zone-at-risk";
 
 /** Returns the level of the whole cluster, and sentences that begin with the worst. The node's findings decide. */
 export function health(cluster, findings) {
@@ -84,12 +85,13 @@ export function health(cluster, findings) {
     [pending.workers, "more worker", "needed for full replication"],
   ].filter(([amount]) => amount).map(([amount, noun, state]) => `${count(amount, noun)} ${state}`).join(", ");
   const cause = warnings.find((finding) => !isRisk(finding));
+  const risks = warnings.filter(isRisk);
   const isElecting = findings.some(({ kind }) => kind === "shards-unavailable");
   const sentences = [
     isElecting ? "An election is under way." : "Every shard serves.",
     counts && `${counts}.`,
     cause && sentence(cause.detail),
-    warnings.some(isRisk) && "It would not survive the loss of a single node.",
+    risks.length > 0 && `It would not survive the loss of ${risks.every(isOfZone) ? "a zone" : "a single node"}.`,
   ];
   return [warnings.length ? "warn" : changing || isElecting ? "busy" : "good", sentences.filter(Boolean).join(" ")];
 }
