@@ -1,29 +1,20 @@
 """The walk-through and the runbooks of the manual, as they are printed, with the Debian package under systemd.
 
-A page's `sh runbook` blocks run in order, in one shell on the workstation. The output of a block must contain each line
-of the `text expect` block after it, in which `…` stands for any text. Exported variables last from page to page.
+Exported variables last from page to page.
 """
 
-import contextlib
 import json
 import re
 import unittest
 
-from harness import ROOT, eventually, packages, tool
+from harness import eventually, packages, tool
 from machines import Machines
+from runbook import follow, no_write_fails
 
 WORKSTATION = 100
 
-END_OF_BLOCK = "-- end of block --"
-
 CURL = 'curl -fsS --cacert "$QUORING_CA" --oauth2-bearer "$QUORING_TOKEN"'
 TERRAFORM_STATE = "https://10.0.0.1:8080/v1/kv/terraform/app"
-
-# Each put is a new process, which reads the CA again and makes a new handshake.
-WRITER = """
-rm -f stop stopped
-(until [ -e stop ]; do quoring add writes 1 >/dev/null && echo passed; sleep 0.2; done; touch stopped) &>writes.log &
-"""
 
 
 class Runbooks(unittest.TestCase):
@@ -38,41 +29,12 @@ class Runbooks(unittest.TestCase):
         cls.machines.run(WORKSTATION, "cd; touch variables; cp /dist/*.deb .; dpkg --install *.deb")
         # An operator's account cannot read the backups, although root could.
         cls.machines.run(WORKSTATION, "umount /mnt/backups")
-        cls.follow("production.md")
+        follow(cls.shell, "production.md")
         cls.shell("/opt/prometheus --config.file prometheus/prometheus.yml &>prometheus.log &")
 
     @classmethod
     def shell(cls, script):
         return cls.machines.run(WORKSTATION, f"cd; umask 077; source ./variables\n{script}\nexport -p >~/variables")
-
-    @classmethod
-    def follow(cls, page, edit=lambda script: script):
-        text = (ROOT / "docs/operations" / page).read_text()
-        blocks, previous = [], None
-        for indent, kind, body in re.findall(r"^( *)```([^\n]*)\n(.*?)^\1```$", text, re.DOTALL | re.MULTILINE):
-            body = re.sub(f"(?m)^{indent}", "", body)
-            if kind == "sh runbook":
-                blocks.append((edit(body), []))
-            elif (previous, kind) == ("sh runbook", "text expect"):
-                blocks[-1][1].extend(edit(body).splitlines())
-            previous = kind
-        assert blocks, f"{page} has no runbook"
-        # `set -e` overlooks a failure in the middle of `a && b`.
-        output = cls.shell("".join(f"{script}[ $? = 0 ]; echo '{END_OF_BLOCK}'\n" for script, _ in blocks))
-        for (script, expected), printed in zip(blocks, output.split(END_OF_BLOCK)[:-1], strict=True):
-            for line in expected:
-                pattern = ".*".join(map(re.escape, line.split("…")))
-                assert re.search(pattern, printed), f"{page}:\n{script}printed\n{printed}\nwithout {line!r}"
-
-    @contextlib.contextmanager
-    def no_write_fails(self):
-        self.shell(WRITER)
-        try:
-            yield
-        finally:
-            self.shell("touch stop")
-        log = eventually(lambda: self.shell("[ -e stopped ]; cat writes.log"))
-        self.assertEqual(set(log.splitlines()), {"passed"})
 
     def check_cluster(self, *numbers):
         status = json.loads(self.shell("quoring status --json"))
@@ -92,7 +54,7 @@ class Runbooks(unittest.TestCase):
             {CURL} -X DELETE {TERRAFORM_STATE}
             quoring backup schedule --now
         """)
-        self.follow("undo.md")
+        follow(self.shell, "undo.md")
         values = [self.shell(f"quoring get {key}") for key in ("app/port", "app/host", "balance")]
         self.assertEqual(values, ["80", "db", "70"])
         self.assertEqual(self.shell(f"{CURL} {TERRAFORM_STATE}?raw"), "state")
@@ -113,8 +75,8 @@ class Runbooks(unittest.TestCase):
 
     def test_3_the_ca_is_rotated(self):
         self.shell("cp tls/ca.pem first-ca.pem")
-        with self.no_write_fails():
-            self.follow("security.md")
+        with no_write_fails(self.shell):
+            follow(self.shell, "security.md")
         self.assertNotIn(self.shell("cat first-ca.pem"), self.machines.run(2, "cat /etc/quoring/tls/ca.pem"))
         self.machines.run(2, "systemctl restart quoring")
         eventually(lambda: self.check_cluster(1, 2, 3))
@@ -123,8 +85,8 @@ class Runbooks(unittest.TestCase):
         self.machines.destroy(3)
         self.machines.boot(4)
         eventually(lambda: self.shell("quoring health --check linearizable"))
-        with self.no_write_fails():
-            self.follow("changes.md")
+        with no_write_fails(self.shell):
+            follow(self.shell, "changes.md")
         self.shell("quoring backup schedule --now")
         eventually(lambda: self.check_cluster(1, 2, 4))
 
@@ -135,5 +97,5 @@ class Runbooks(unittest.TestCase):
 
         self.machines.destroy(1)
         self.machines.boot(1)
-        self.follow("changes.md", edit)
+        follow(self.shell, "changes.md", edit)
         eventually(lambda: self.check_cluster(1, 2, 4))
