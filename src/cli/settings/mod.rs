@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quoring_client::Client;
-use quoring_core::config::SettingsDocument;
+use quoring_core::config::{ClusterSettings, SettingsDocument};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -62,9 +62,19 @@ enum SettingsCommand {
 fn assignment(text: &str) -> Result<(String, Value), &'static str> {
     match text.split_once('=').map(|(key, value)| (key.trim(), value.trim())) {
         Some(("auth", _)) => Err("use quoring auth enable or disable"),
+        Some((key, value)) if is_plain_list(key, value) => {
+            Ok((key.into(), value.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()))
+        }
         Some((key, value)) => Ok((key.into(), serde_json::from_str(value).unwrap_or_else(|_| value.into()))),
         None => Err("must be KEY=VALUE, such as replication=3"),
     }
+}
+
+/// Returns whether a setting is a list, and its value is written as `east,west` and not as JSON.
+fn is_plain_list(key: &str, value: &str) -> bool {
+    ClusterSettings::default().document().get(key).is_some_and(Value::is_array)
+        && value != "null"
+        && !value.starts_with(['[', '"'])
 }
 
 impl Settings {
@@ -130,4 +140,25 @@ async fn wait_for_shards(client: &Client) -> Result<(), Failure> {
         "no shard was done for {} s, and the change continues; see `quoring status`",
         NO_PROGRESS_TIMEOUT.as_secs()
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_list_is_json_or_items_with_commas() {
+        for (text, value) in [
+            ("home_zones=east, west", json!(["east", "west"])),
+            ("home_zones=1", json!(["1"])),
+            ("home_zones=", json!([])),
+            ("home_zones=null", json!(null)),
+            (r#"home_zones=["a,b"]"#, json!(["a,b"])),
+            ("replication=5", json!(5)),
+        ] {
+            assert_eq!(assignment(text).unwrap().1, value, "{text}");
+        }
+    }
 }
