@@ -71,7 +71,7 @@ impl Router {
     /// Notes which nodes are near under a new map, and which get compressed frames.
     pub(super) fn follow_zones(&self, map: &IndexedMap) {
         let me = self.0.links.identity().store;
-        let Surroundings { near, compressed } = Surroundings::of(me, map, &BTreeMap::new());
+        let Surroundings { near, compressed } = Surroundings::of(me, map, &map.options().coordinator_zones());
         self.0.near_nodes.store(Arc::new(near));
         self.0.links.set_compressed_peers(compressed);
     }

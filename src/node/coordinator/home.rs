@@ -82,12 +82,8 @@ fn outranking<'z>(state: &State, first: Option<&'z str>, second: Option<&str>) -
 
 /// Returns the zone of a coordinator that has led, if the next leader is in a worse zone.
 fn left_zone(state: &State, last: NodeId, leader: NodeId) -> Option<String> {
-    let zone = |node| member_zone(state, node);
+    let zone = |node| state.coordinator_zone(node);
     outranking(state, zone(last).as_deref(), zone(leader).as_deref()).map(str::to_owned)
-}
-
-fn member_zone(state: &State, node: NodeId) -> Option<String> {
-    zone_of(state.map()?, node).map(str::to_owned)
 }
 
 /// The first pause is `inactive_after`, the time after which the cluster believes a silence, too.
@@ -116,11 +112,10 @@ fn successors(
         return Vec::new();
     }
     let home = state.home_zones();
-    let rank_of = |node: &NodeId| rank(&home, member_zone(&state, *node).as_deref());
+    let rank_of = |node: &NodeId| rank(&home, state.coordinator_zone(*node).as_deref());
     let is_fit = |node: &NodeId| {
         members.alive.contains(node)
-            && state.map().is_some_and(|map| map.coordinators.contains_key(node))
-            && member_zone(&state, *node).is_some_and(|zone| !paused.contains(&zone))
+            && state.coordinator_zone(*node).is_some_and(|zone| !paused.contains(&zone))
             && !coordinator.observations.lock().has_declined(*node)
     };
     let own = coordinator.node.id().as_ref().map_or(0, rank_of);
