@@ -13,9 +13,10 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 
-# A mock stays in a call that matches $HANG.
+# A mock stays in a call that matches $HANG. Its sleeps are short, because a ^C that arrives just before a sleep begins
+# ends the shell only after that sleep.
 PROLOGUE = """#!/bin/sh
-case "${0##*/} $*" in ${HANG:-never}) touch "$MOCKS/hangs"; sleep 60 ;; esac
+case "${0##*/} $*" in ${HANG:-never}) touch "$MOCKS/hangs"; while :; do sleep 0.1; done ;; esac
 """
 AWAIT_BOTH = 'until [ -e "$MOCKS/both" ]; do sleep 0.1; done'
 MOCKS = {
