@@ -17,7 +17,7 @@ use quoring_api::{
 use serde::{Deserialize, Serialize};
 
 #[allow(deprecated)]
-pub use self::released_commands::{apply_command, find_fork};
+pub use self::released_commands::{AddedCommand, AnyCommand, apply_command, apply_logged, find_fork};
 use crate::{
     auth::TokenId,
     shard::{
@@ -32,10 +32,7 @@ use crate::{
         view::{Fatal, State, View},
     },
 };
-pub use crate::{
-    config::ExtendedConfig,
-    coordinator::logged::{AddedCommand, AnyCommand, Extended, apply_logged},
-};
+pub use crate::{config::ExtendedConfig, coordinator::logged::Extended};
 
 /// Any entry of a shard's log. `T` and `B` are those of [`Proposal`].
 pub type AnyProposal<T = String, B = Bytes> = Extended<Proposal<T, B>, AddedProposal>;

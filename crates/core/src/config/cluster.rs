@@ -66,6 +66,7 @@ cluster_settings! {
     /// The rate at which a node reads its state for snapshots, backups, repairs and comparisons.
     pub transfer_bytes_per_second: u64,
     /// The zones that the leaders stay in, the preferred one first.
+    #[doc(hidden)]
     pub home_zones: Vec<String>,
     /// The schedule of backups, which is no row of the table.
     pub backup_schedule: Option<Schedule>,

@@ -1,5 +1,5 @@
 //! The commands of the coordinators' log. A program may match on [`Command`] without a wildcard, so each new
-//! command is appended to [`AddedCommand`]. This module is not for programs, which find it in `additions`.
+//! command is appended to [`AddedCommand`]. This module is not for programs, whose forms are in `additions`.
 
 use quoring_api::{command::Timestamp, format::ClusterVersion, ids::NodeId};
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,6 @@ pub type AnyCommand = Extended<Command, AddedCommand>;
 
 /// The entries of the coordinators' log that [`Command`] lacks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum AddedCommand {
     /// Removes the backup job with this id, which has ended, from the list.
     ForgetBackup(String),
@@ -32,7 +31,6 @@ pub enum AddedCommand {
         since: Timestamp,
     },
     /// Records the zone of a coordinator, or that it has none.
-    #[doc(hidden)]
     SetCoordinatorZone { node: NodeId, zone: Option<String> },
 }
 
@@ -54,16 +52,16 @@ pub fn apply_logged(
     WithOptions { value: command, options }: &WithOptions<AnyCommand>,
     at: Timestamp,
 ) -> (command::Reply, Changed) {
-    match command {
-        Extended::Released(command) => state.execute(command, options, at),
-        Extended::Added(AddedCommand::ForgetBackup(id)) => state.forget_backup(id),
-        Extended::Added(AddedCommand::BeginScheduledBackup { job, after, since }) => {
+    match command.released() {
+        Ok(command) => state.execute(command, options, at),
+        Err(AddedCommand::ForgetBackup(id)) => state.forget_backup(id),
+        Err(AddedCommand::BeginScheduledBackup { job, after, since }) => {
             state.begin_scheduled_backup(job, after.as_deref(), *since, at)
         }
-        Extended::Added(AddedCommand::AdoptSettings(revision, settings)) => {
+        Err(AddedCommand::AdoptSettings(revision, settings)) => {
             state.adopt_settings(*revision, settings, options)
         }
-        Extended::Added(AddedCommand::SetCoordinatorZone { node, zone }) => {
+        Err(AddedCommand::SetCoordinatorZone { node, zone }) => {
             state.set_coordinator_zone(*node, zone.as_deref())
         }
     }
