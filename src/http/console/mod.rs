@@ -43,7 +43,7 @@ static CLIENT: &[(&str, &str)] = embed_client! {
     "gate.js" "index.js" "leaders.js" "lease.js" "lists.js" "lock.js" "merge.js" "mirror.js" "nodes.js" "ops.js"
     "outside.js" "pages.js" "positions.js" "ranges.js" "reads.js" "registration.js" "rivalry.js" "rows.js" "run.js"
     "slots.js" "source.js" "time.js" "token.js" "transact.js" "transactions.js" "turns.js" "values.js" "view.js"
-    "waiting.js" "watch.js" "writes.js" "xxh3.js"
+    "waiting.js" "watch.js" "writes.js" "xxh3.js" "zone.js"
 };
 
 pub(super) const STYLE_TYPE: &str = "text/css; charset=utf-8";
