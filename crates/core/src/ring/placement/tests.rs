@@ -100,17 +100,15 @@ fn check_zones(map: &ClusterMap, eligible: &BTreeSet<NodeId>) {
         Some(zone) => zone.clone(),
         None => format!("alone {node}"),
     };
-    let zones: BTreeSet<_> = eligible.iter().map(zone).collect();
+    let mut zones: BTreeMap<String, usize> = BTreeMap::new();
+    eligible.iter().for_each(|node| *zones.entry(zone(node)).or_default() += 1);
     for shard in map.shards.values() {
         let used: BTreeSet<_> = shard.replicas.iter().map(zone).collect();
         assert_eq!(used.len(), shard.replicas.len().min(zones.len()), "{shard:?}");
         let held = |name: &String| shard.replicas.iter().filter(|node| zone(node) == *name).count();
         let most = used.iter().map(held).max().unwrap();
-        let below = |name: &String| eligible.iter().filter(|node| zone(node) == *name).count().min(most - 1);
-        assert!(
-            zones.iter().map(below).sum::<usize>() < shard.replicas.len(),
-            "a lower cap would do: {shard:?}"
-        );
+        let below: usize = zones.values().map(|workers| (most - 1).min(*workers)).sum();
+        assert!(below < shard.replicas.len(), "a lower cap would do: {shard:?}");
     }
 }
 
