@@ -78,6 +78,11 @@ impl Spec {
         Self { regions: Some(regions), zones: zones.to_vec(), ..self }
     }
 
+    /// Returns the longest round trip between regions, ms; 0 in one room.
+    pub(crate) fn longest_round_trip_ms(&self) -> u64 {
+        self.regions.iter().flat_map(|regions| regions.round_trips_ms).max().unwrap_or(0)
+    }
+
     /// Returns the delay of the healthy network from one node to another, ms.
     pub(super) fn delay_ms(&self, from: NodeIndex, to: NodeIndex) -> RangeInclusive<u64> {
         self.regions.map_or(USUAL_DELAY_MS, |regions| regions.delay_ms(self.zones[from], self.zones[to]))

@@ -26,6 +26,10 @@ const LIST_APPENDS: usize = 12;
 /// Answers that the clients must get at the end, without faults.
 const ANSWERS_AFTER: u64 = 10;
 
+/// Round trips between regions that the end may take. Each kind of turn must be drawn and pass once, a turn
+/// takes up to a dozen round trips, and many lose against the appenders.
+const FINAL_ROUND_TRIPS: u64 = 1_000;
+
 /// How much the clients do.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
@@ -84,7 +88,7 @@ impl Transactions {
     /// history. Returns a summary.
     pub(crate) fn finish(mut self, world: &mut World) -> Result<String, Failure> {
         let wanted = self.history.answers() + if self.appenders.is_empty() { 0 } else { ANSWERS_AFTER };
-        let deadline = world.now + ANSWER_MS;
+        let deadline = world.now + ANSWER_MS + FINAL_ROUND_TRIPS * world.spec.longest_round_trip_ms();
         self.appenders.iter_mut().for_each(|appender| appender.hurry(Load::HEAVY.beat_ms));
         self.ranges.beat_ms = Load::HEAVY.beat_ms;
         let has_enough = |all: &Self| all.history.answers() >= wanted && all.ranges.has_enough();
