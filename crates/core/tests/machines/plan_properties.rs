@@ -47,6 +47,9 @@ enum Event {
 /// Shards are split from this size on.
 const LIMIT_BYTES: u64 = 1 << 20;
 
+/// The copies of a silent zone are replaced after this many milliseconds.
+const GIVEN_UP_MS: u64 = 30 * 60_000;
+
 struct Cluster {
     state: State,
     observed: Observed,
@@ -319,7 +322,7 @@ impl Cluster {
 
     /// Checks that, with enough workers, no lost or draining worker holds a replica of a shard that can
     /// change. This is not required while a worker is silent: the plan waits for it, and waiting moves may
-    /// use up the limits.
+    /// use up the limits. The plan also waits for a whole zone, if the others cannot give each copy its own.
     fn check_repaired(&self) {
         let map = self.map();
         let takes = |(node, worker): &(&NodeId, &quoring_core::ring::map::Worker)| {
@@ -329,6 +332,19 @@ impl Cluster {
         if waits || map.workers.iter().filter(takes).count() < map.settings.replication as usize {
             return;
         }
+        let zone = |node: &NodeId| map.workers[node].zone.as_ref().ok_or(*node);
+        let heard: BTreeSet<_> = map.workers.iter().filter(takes).map(|(node, _)| zone(node)).collect();
+        let is_awaited = |(node, worker): (&NodeId, &quoring_core::ring::map::Worker)| {
+            let is_early = self.observed.workers[node].silent_for_ms < GIVEN_UP_MS;
+            !worker.draining && worker.zone.is_some() && !heard.contains(&zone(node)) && is_early
+        };
+        let has_few_zones = heard.len() < map.settings.replication as usize;
+        let awaited: BTreeSet<_> = map
+            .workers
+            .iter()
+            .filter(|it| has_few_zones && is_awaited(*it))
+            .map(|(node, _)| zone(node))
+            .collect();
         for shard in map.shards.values() {
             if self.observed.shards[&shard.group].leader.is_none() {
                 continue;
@@ -336,7 +352,8 @@ impl Cluster {
             for node in &shard.replicas {
                 let is_lost =
                     self.observed.workers.get(node).is_some_and(|seen| seen.silent_for_ms >= 60_000);
-                assert!(!is_lost && !map.workers[node].draining, "{shard:?}");
+                let may_stay = !is_lost || awaited.contains(&zone(node));
+                assert!(may_stay && !map.workers[node].draining, "{shard:?}");
             }
         }
     }
@@ -364,7 +381,7 @@ impl Cluster {
 }
 
 fn event() -> impl Strategy<Value = Event> {
-    let silence = prop_oneof![2 => Just(0u64), 1 => Just(20_000), 2 => Just(60_000)];
+    let silence = prop_oneof![2 => Just(0u64), 1 => Just(20_000), 2 => Just(60_000), 1 => Just(GIVEN_UP_MS)];
     prop_oneof![
         4 => prop::option::of(0u8..3).prop_map(Event::Join),
         4 => (any::<Index>(), silence).prop_map(|(worker_index, ms)| Event::Silent(worker_index, ms)),
