@@ -46,18 +46,8 @@ const MEASURE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Completes the operations of a scenario, and returns its preview and the command that commits those
 /// operations. What may soon be allowed is tried for a third of the time, and then refused.
+/// `options` are those that the scenario's command changes in the settings.
 pub(super) async fn judge(
-    coordinator: &Coordinator,
-    group: &CoordinatorReplica,
-    permits: &Arc<Semaphore>,
-    scenario: &mut Scenario,
-    deadline: Instant,
-) -> Result<(Preview, Option<Command>), Error> {
-    judge_with_options(coordinator, group, permits, scenario, &ClusterOptions::default(), deadline).await
-}
-
-/// Like [`judge`], for a scenario whose command changes options of the settings.
-pub(super) async fn judge_with_options(
     coordinator: &Coordinator,
     group: &CoordinatorReplica,
     permits: &Arc<Semaphore>,

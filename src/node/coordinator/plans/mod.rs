@@ -6,7 +6,7 @@ use futures_util::future::try_join_all;
 use quoring_api::error::Error;
 use quoring_core::{
     auth::Change,
-    config::WithOptions,
+    config::{ClusterOptions, WithOptions},
     coordinator::{
         command::{Command, Operation},
         operations::{
@@ -19,7 +19,7 @@ use quoring_core::{
 };
 use tokio::time::Instant;
 
-use self::judge::{admit, judge, judge_with_options};
+use self::judge::{admit, judge};
 use super::{
     group::propose,
     leave::{self, LATE},
@@ -47,7 +47,15 @@ pub(super) async fn make(
 ) -> Result<<MakePlan as Rpc>::Reply, Error> {
     group.read_barrier(deadline).await?;
     let mut scenario = Scenario { orders: operations, newcomers, command: None };
-    let judged = judge(coordinator, group, &coordinator.forecasts, &mut scenario, deadline).await;
+    let judged = judge(
+        coordinator,
+        group,
+        &coordinator.forecasts,
+        &mut scenario,
+        &ClusterOptions::default(),
+        deadline,
+    )
+    .await;
     Ok((verdict(coordinator, judged.map(|(preview, _)| preview))?, scenario.orders))
 }
 
@@ -83,8 +91,15 @@ async fn commit(
     let mut leaving = coordinator.with_map(|map| rules::removed_workers(map, &operations))?;
     let mut scenario = Scenario { orders: operations, ..Scenario::default() };
     loop {
-        let (preview, command) =
-            judge(coordinator, group, &coordinator.applying, &mut scenario, deadline).await?;
+        let (preview, command) = judge(
+            coordinator,
+            group,
+            &coordinator.applying,
+            &mut scenario,
+            &ClusterOptions::default(),
+            deadline,
+        )
+        .await?;
         if preview.epoch != epoch {
             return Ok(Applied::Outdated(preview.epoch));
         }
@@ -154,7 +169,9 @@ async fn try_join(
     }
     let mut scenario =
         Scenario { newcomers: Some(Newcomers { zone: None, workers: 1 }), ..Scenario::default() };
-    Ok(judge(coordinator, group, &coordinator.forecasts, &mut scenario, deadline).await?.0)
+    Ok(judge(coordinator, group, &coordinator.forecasts, &mut scenario, &ClusterOptions::default(), deadline)
+        .await?
+        .0)
 }
 
 async fn try_command(
@@ -180,9 +197,7 @@ async fn try_command(
     if moves_data {
         let mut scenario = Scenario { command: Some(command), ..Scenario::default() };
         let permits = &coordinator.forecasts;
-        return Ok(judge_with_options(coordinator, group, permits, &mut scenario, &options, deadline)
-            .await?
-            .0);
+        return Ok(judge(coordinator, group, permits, &mut scenario, &options, deadline).await?.0);
     }
     let accepted = Preview::accepted(map.epoch);
     state.apply(&command, coordinator.node.host.clock().now()).0.into_result()?;
