@@ -146,7 +146,7 @@ fn next_steps(coordinator: &Coordinator, group: &CoordinatorReplica) -> Vec<Step
         // Any step would abort the merge. It ends within seconds, and with a new epoch.
         Some(_) if state.merge().is_some() => Vec::new(),
         Some(map) => {
-            coordinator.observations.lock().forget_shards(|group| state.is_retired(group));
+            coordinator.observations.lock().shards.forget(|group| state.is_retired(group));
             coordinator.observations.lock().retain(map, |id| state.pinged().contains_key(id));
             let observed = observed(coordinator, &state, map, group, Instant::now());
             let stays_full = |node: &NodeId| coordinator.observations.lock().stays_full(map, *node);
@@ -155,7 +155,7 @@ fn next_steps(coordinator: &Coordinator, group: &CoordinatorReplica) -> Vec<Step
             setbacks.ended =
                 map.workers.keys().copied().filter(|node| coordinator.node.links.has_ended(*node)).collect();
             setbacks.failed_splits =
-                coordinator.observations.lock().failed_splits(SPLIT_COOLDOWN, Instant::now());
+                coordinator.observations.lock().shards.failed_splits(SPLIT_COOLDOWN, Instant::now());
             setbacks.unsteady_zones = coordinator.unsteady_zones.lock().paused(Instant::now());
             let (home, policy) = (state.home_zones(), plan::Policy::default());
             plan::next_steps_at_home(map, &home, &policy, &observed, &coordinator.heats.lock(), &setbacks)
@@ -166,7 +166,7 @@ fn next_steps(coordinator: &Coordinator, group: &CoordinatorReplica) -> Vec<Step
 /// Orders a shard's leader to transfer its leadership, in the background.
 fn transfer_leader(coordinator: &Coordinator, group: GroupId, to: NodeId) {
     let leader =
-        coordinator.observations.lock().start_transfer(group, TRANSFER_ORDER_COOLDOWN, Instant::now());
+        coordinator.observations.lock().shards.start_transfer(group, TRANSFER_ORDER_COOLDOWN, Instant::now());
     let Some(leader) = leader else { return };
     let router = coordinator.node.router.clone();
     coordinator.tasks.spawn("transfer a leadership", async move {

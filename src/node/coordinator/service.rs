@@ -191,7 +191,7 @@ fn handle_heartbeat(
         // Only a report of the shard's leader, made under a map that does not want the replica here, says
         // that the shard no longer needs it.
         let wanted = shard.replicas.contains(&number);
-        let let_go = observations.shard(*group).is_some_and(|shard| {
+        let let_go = observations.shards.get(*group).is_some_and(|shard| {
             shard.leader.is_some_and(|leader| leader != number)
                 && !shard.voters.contains(&number)
                 && !shard.learners.contains(&number)

@@ -18,10 +18,10 @@ pub(super) const SPLIT_COOLDOWN: Duration = Duration::from_secs(30);
 
 /// Splits a shard that is too large, in the background.
 pub(super) fn start(coordinator: &Arc<Coordinator>, coordinators: &CoordinatorReplica, shard: GroupId) {
-    if !coordinator.observations.lock().start_split(shard, SPLIT_COOLDOWN, Instant::now()) {
+    if !coordinator.observations.lock().shards.start_split(shard, SPLIT_COOLDOWN, Instant::now()) {
         return;
     }
-    let reported = coordinator.observations.lock().shard(shard).map(|it| (it.key_range, it.bytes));
+    let reported = coordinator.observations.lock().shards.get(shard).map(|it| (it.key_range, it.bytes));
     let reported = reported.unwrap_or_default();
     if coordinator.split_attempts.lock().is_futile(shard, reported) {
         return;
@@ -64,7 +64,7 @@ async fn split(
     let deadline = Instant::now() + SPLIT_TIMEOUT;
     let child =
         splits::split_shard(coordinator, coordinators, shard, SplitPosition::Chosen(at), deadline).await?.0;
-    coordinator.observations.lock().clear_split(shard);
+    coordinator.observations.lock().shards.clear_split(shard);
     tracing::info!(%shard, %child, %at, "split a large shard");
     Ok(true)
 }

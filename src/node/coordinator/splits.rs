@@ -158,7 +158,7 @@ pub(super) async fn until_prepared(
             Ok(entries) if entries != passed => {
                 (passed, deadline) = (entries, Instant::now() + SPLIT_TIMEOUT);
                 // No second split for the shard's size may begin meanwhile.
-                coordinator.observations.lock().start_split(group, Duration::ZERO, Instant::now());
+                coordinator.observations.lock().shards.start_split(group, Duration::ZERO, Instant::now());
             }
             Ok(_) | Err(Error::Unavailable(_)) => {}
             Err(Error::Refused(_))
