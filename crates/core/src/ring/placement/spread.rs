@@ -4,9 +4,10 @@
 //!   three zones thus lie 2 + 2 + 1, and survive the loss of any zone. As 3 + 1 + 1 they would not.
 //! - Each zone holds one if there are enough copies. Otherwise the zones of `home_zones` come first.
 //! - Of only two zones, the home holds a majority. No placement survives the loss of either zone, and this
-//!   one leaves the home whole when the link is cut.
+//!   one leaves the home whole when the link is cut. A worker without a zone then counts as part of the
+//!   other site. As a third zone, it would move every majority out of the home.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quoring_api::ids::NodeId;
 
@@ -23,7 +24,7 @@ pub(super) struct Zone {
 /// The bounds of all zones. A worker is an index into the list that the bounds were made for.
 pub(crate) struct Spread {
     pub(super) zones: Vec<Zone>,
-    /// The zone of each worker. A worker without a zone shares none.
+    /// The zone of each worker. A worker without a zone shares none, unless there are two sites.
     pub(super) zone_of: Vec<usize>,
     /// The sum of the zones' lower bounds.
     required: usize,
@@ -44,9 +45,10 @@ impl Spread {
         let mut named: BTreeMap<&str, usize> = BTreeMap::new();
         let mut sizes = Vec::new();
         let mut of_worker = Vec::with_capacity(nodes.len());
+        let other_site = other_site(map, nodes, home);
         for node in nodes {
-            let zone =
-                zone_of(map, *node).map_or(sizes.len(), |name| *named.entry(name).or_insert(sizes.len()));
+            let name = zone_of(map, *node).or(other_site);
+            let zone = name.map_or(sizes.len(), |name| *named.entry(name).or_insert(sizes.len()));
             sizes.resize(sizes.len().max(zone + 1), 0);
             sizes[zone] += 1;
             of_worker.push(zone);
@@ -122,4 +124,12 @@ pub(super) fn bounds(sizes: &[usize], copies: usize, home: &[usize]) -> Vec<Zone
         home.iter().take(copies).for_each(|zone| zones[*zone].least = 1);
     }
     zones
+}
+
+/// Returns the zone beside the home, if the workers name no third one. Its name is empty if they name only
+/// the home.
+fn other_site<'m>(map: &'m ClusterMap, nodes: &[NodeId], home: &[String]) -> Option<&'m str> {
+    let mut zones: BTreeSet<&str> = nodes.iter().filter_map(|node| zone_of(map, *node)).collect();
+    let has_home = home.iter().any(|name| zones.remove(name.as_str()));
+    (has_home && zones.len() < 2).then(|| zones.pop_first().unwrap_or_default())
 }

@@ -347,6 +347,17 @@ fn five_copies_in_three_zones_survive_the_loss_of_each() {
 }
 
 #[test]
+fn workers_without_a_zone_take_no_majority_from_the_home_of_two_sites() {
+    for other in [Some(1), None] {
+        let map = cluster(16, 3, &[Some(0), Some(0), other, None]);
+        for shard in place_at_home(&map, &["z0".to_owned()], &all(&map)).shards.values() {
+            let is_home = |node: &&NodeId| map.workers[*node].zone.as_deref() == Some("z0");
+            assert_eq!(shard.replicas.iter().filter(is_home).count(), 2, "{shard:?}");
+        }
+    }
+}
+
+#[test]
 fn without_workers_nothing_changes() {
     let map = cluster(16, 3, &[None; 3]);
     let without = |workers: Workers| assert_eq!(next(&map, &workers, &Policy::default()), map);
