@@ -165,8 +165,12 @@ fn next_steps(coordinator: &Coordinator, group: &CoordinatorReplica) -> Vec<Step
 
 /// Orders a shard's leader to transfer its leadership, in the background.
 fn transfer_leader(coordinator: &Coordinator, group: GroupId, to: NodeId) {
-    let leader =
-        coordinator.observations.lock().shards.start_transfer(group, TRANSFER_ORDER_COOLDOWN, Instant::now());
+    let leader = coordinator.observations.lock().shards.start_transfer(
+        group,
+        to,
+        TRANSFER_ORDER_COOLDOWN,
+        Instant::now(),
+    );
     let Some(leader) = leader else { return };
     let router = coordinator.node.router.clone();
     coordinator.tasks.spawn("transfer a leadership", async move {

@@ -20,6 +20,8 @@ pub(in crate::node::coordinator) struct Shards {
     led: BTreeMap<NodeId, BTreeSet<GroupId>>,
     /// When a transfer of each shard's leadership was last ordered.
     transfers: BTreeMap<GroupId, Instant>,
+    /// The targets of the transfers that were ordered since each shard's leader last changed.
+    ordered: BTreeSet<(GroupId, NodeId)>,
     /// When a split for each shard's size was last tried.
     splits: BTreeMap<GroupId, Instant>,
 }
@@ -27,7 +29,7 @@ pub(in crate::node::coordinator) struct Shards {
 impl Shards {
     /// Records a worker's report. The report is complete: a shard that the worker led before and does not
     /// report now has lost that leader. A worker that was just restarted may not even name all its shards.
-    /// Returns the shards that the worker has taken over, each with its leader before.
+    /// Returns the shards that the worker has taken over without an order, each with its leader before.
     pub(super) fn record(&mut self, node: NodeId, held: &[ReplicaReport]) -> Vec<(GroupId, NodeId)> {
         let mut taken = Vec::new();
         for held in held.iter().filter(|held| held.group != GroupId::COORDINATOR) {
@@ -54,7 +56,12 @@ impl Shards {
                 && news.learners == shard.learners;
             self.changes += u64::from(!same);
             let predecessor = std::mem::replace(shard, news).reporter;
-            taken.extend(predecessor.filter(|old| *old != node).map(|old| (held.group, old)));
+            if let Some(old) = predecessor.filter(|old| *old != node) {
+                if !self.ordered.contains(&(held.group, node)) {
+                    taken.push((held.group, old));
+                }
+                self.ordered.retain(|(group, _)| *group != held.group);
+            }
         }
         let leads = held.iter().filter(|held| held.leader.is_some()).map(|held| held.group).collect();
         let led_before = self.led.insert(node, leads).unwrap_or_default();
@@ -87,6 +94,7 @@ impl Shards {
     pub(in crate::node::coordinator) fn forget(&mut self, is_gone: impl Fn(GroupId) -> bool) {
         self.reports.retain(|group, _| !is_gone(*group));
         self.transfers.retain(|group, _| !is_gone(*group));
+        self.ordered.retain(|(group, _)| !is_gone(*group));
         self.splits.retain(|group, _| !is_gone(*group));
     }
 
@@ -95,6 +103,7 @@ impl Shards {
     pub(in crate::node::coordinator) fn start_transfer(
         &mut self,
         group: GroupId,
+        to: NodeId,
         pause: Duration,
         now: Instant,
     ) -> Option<NodeId> {
@@ -104,6 +113,7 @@ impl Shards {
             return None;
         }
         self.transfers.insert(group, now);
+        self.ordered.insert((group, to));
         Some(leader)
     }
 

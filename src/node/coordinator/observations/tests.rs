@@ -201,6 +201,20 @@ fn a_leader_that_has_declined_is_not_deposed() {
 }
 
 #[test]
+fn an_ordered_transfer_deposes_nobody() {
+    let now = Instant::now();
+    let mut observations = observations_of(&six(), now);
+    let leads = |observations: &mut Observations, node, term| {
+        let held = report(term, 1, &[4, 5, 6]);
+        observations.record_heartbeat(NodeId(node), &held, WorkerReport::default(), now, Timestamp(0));
+        observations.take_deposed().len()
+    };
+    leads(&mut observations, 4, 1);
+    assert_eq!(observations.shards.start_transfer(GroupId(1), NodeId(5), SECOND, now), Some(NodeId(4)));
+    assert_eq!([(5, 2), (4, 3), (5, 4)].map(|(node, term)| leads(&mut observations, node, term)), [0, 1, 1]);
+}
+
+#[test]
 fn leader_without_quorum_suspects_nobody() {
     let map = six();
     let start = Instant::now();
