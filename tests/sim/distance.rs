@@ -4,18 +4,23 @@
 use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
 
 use quoring::{
-    cluster::rpc::{
-        coordinator::{RemoveCoordinator, RemoveWorker, SplitShard},
-        merge::MergeShards,
+    cluster::{
+        router::leases::{self, Revoked},
+        rpc::{
+            coordinator::{RemoveCoordinator, RemoveWorker, SplitShard},
+            merge::MergeShards,
+        },
     },
     node::{backup::cut::Cut, headless::HeadlessNode},
 };
 use quoring_api::ids::GroupId;
+use quoring_core::shard::leases::layout;
 use tokio::time::Instant;
 
 use super::{
     clients::TABLE,
     disk::Crash,
+    lease_faults::{apply, grant, leased_write},
     merger::nothing_is_left,
     net::NodeIndex,
     regions::{FAR, RegionCut, Regions, WEST},
@@ -177,6 +182,23 @@ fn a_shard_is_split_and_merged() {
         assert!(merged.frozen_ms + 3 * ROUND_TRIP_MS < REQUEST_MS, "{merged:?}");
         world.until("the merge leaves nothing behind", HEAL_MS, |_| Ok(()), nothing_is_left)?;
         expect_value(world, at, 1)
+    });
+}
+
+#[test]
+fn a_revocation_removes_the_cells_of_all_shards_in_time() {
+    play("distant revocations", 2, &spec(3), |world, _| {
+        rest(world)?;
+        for at in 3..6 {
+            let lease = grant(world, format!("{at:024x}{}", layout::DECIDING_DIGITS))?;
+            let cells = (0..20).flat_map(|row| leased_write(&lease, &format!("row{row}")));
+            cells.collect::<Vec<_>>().chunks(2).try_for_each(|cell| apply(world, "a cell", cell.to_vec()))?;
+            let revoked = once(world, ("revoke", at, REQUEST_MS), |node, deadline| async move {
+                leases::revoke(node.router(), &lease, None, deadline).await.map_err(|it| format!("{it:?}"))
+            })?;
+            assert_eq!(revoked, Revoked::Wholly);
+        }
+        Ok(())
     });
 }
 

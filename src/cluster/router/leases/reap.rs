@@ -45,6 +45,8 @@ const FIRST_PATIENCE: Duration = Duration::from_secs(1);
 const COMMON_PATIENCE: Duration = Duration::from_secs(2);
 /// Replaces [`FIRST_PATIENCE`] at a later attempt, so that leases end in a slow cluster, too.
 const LATER_PATIENCE: Duration = Duration::from_secs(4);
+/// The round trips that these limits allow for: two phases, each with a call and a commit.
+const TXN_ROUND_TRIPS: u32 = 4;
 /// The transactions of single members that one removal runs at the same time.
 const MAX_SINGLE_REMOVALS: usize = 16;
 
@@ -107,7 +109,8 @@ pub(crate) async fn remove(
     attempt: Attempt,
     deadline: Instant,
 ) -> Removal {
-    let within = |patience| deadline.min(Instant::now() + patience);
+    let within =
+        |patience| deadline.min(Instant::now() + patience + TXN_ROUND_TRIPS * shards.clock().distance());
     let (patience, mut silent) = match attempt {
         Attempt::First => (FIRST_PATIENCE, survey::lately_silent(shards)),
         Attempt::Later => (LATER_PATIENCE, BTreeSet::new()),
