@@ -28,6 +28,7 @@ pub(in crate::node) struct Deaths {
     down: BTreeMap<NodeId, Instant>,
     /// The last arrival in the list of events that `down` reflects.
     seen: u64,
+    has_begun: bool,
 }
 
 fn is_down_or_up(event: &Event) -> bool {
@@ -43,8 +44,10 @@ impl Deaths {
         contacts: &PeerContacts,
         observed: Option<&Observed>,
     ) {
-        // Another coordinator has stood in, perhaps while this one was paused.
-        if node.events.after(self.seen, usize::MAX).0.iter().any(is_down_or_up) {
+        // Another coordinator has stood in, perhaps while this one was paused. A stand-in corrects no such
+        // event later: it may be cut off from the leader, and the two would contradict each other without end.
+        let takes_over = !std::mem::replace(&mut self.has_begun, true) || observed.is_some();
+        if takes_over && node.events.after(self.seen, usize::MAX).0.iter().any(is_down_or_up) {
             self.read_events(node, map);
         }
         let members = map.members();
@@ -75,7 +78,9 @@ impl Deaths {
             changes.push(change.of_node(&addr));
         }
         record(node, changes);
-        self.seen = *node.events.arrivals().borrow();
+        if takes_over {
+            self.seen = *node.events.arrivals().borrow();
+        }
     }
 
     /// Takes the members whose last event says that they are down.
