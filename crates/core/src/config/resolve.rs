@@ -352,7 +352,7 @@ impl Resolver<'_> {
         item: &str,
     ) -> Result<Vec<String>, Error> {
         if field.value.len() > max {
-            return Err(self.invalid(field, format!("must be at most {max}")));
+            return Err(self.invalid(field, format!("must have at most {max} items")));
         }
         match field.value.iter().find(|text| !is_item(text)) {
             Some(wrong) => Err(self.invalid(field, format!("\"{}\" is not {item}", excerpt(wrong)))),
