@@ -39,8 +39,9 @@ const CANCEL_SOCKET: &str = "\0quoring-health-wait";
 pub(super) struct Health {
     /// What to check. caught-up: the node is ready, and has the writes that it missed while it was down.
     /// safe-to-stop: each of its Raft groups has enough other running voters, and its files would let it
-    /// start again. linearizable: the node is ready, and reaches a leader with a majority for every shard
-    #[arg(long, default_value = "ready", value_parser = ["ready", "caught-up", "safe-to-stop", "linearizable"])]
+    /// start again. connected: the node is ready, and reaches the leaders that other nodes reach.
+    /// linearizable: the node is ready, and reaches a leader with a majority for every shard
+    #[arg(long, default_value = "ready", value_parser = ["ready", "caught-up", "safe-to-stop", "connected", "linearizable"])]
     check: String,
     /// Retry until the check passes, for at most this long
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]

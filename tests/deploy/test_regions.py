@@ -128,6 +128,28 @@ class Regions(unittest.TestCase):
         eventually(lambda: self.check_survived(REGIONS, survived=REGIONS))
         self.assertEqual(self.shell("quoring get orders 17 state", "east"), "shipped")
 
+    def test_a_zone_that_misses_only_the_home_says_so(self) -> None:
+        self.set_up("Three regions")
+        eventually(lambda: self.check_survived(REGIONS, survived=REGIONS))
+        west = "--server https://10.0.2.1:8080"
+
+        def failing_checks() -> list[str]:
+            script = f"quoring health --check $check {west} >/dev/null 2>&1 || echo $check"
+            return self.shell(f"for check in ready connected; do {script}; done").split()
+
+        def survived() -> list[str]:
+            script = 'curl -fsS --cacert "$QUORING_CA" --oauth2-bearer "$(cat $token)" $url/cluster/diagnosis'
+            token = "machines/10.0.2.1/var/lib/quoring/node/local.token"
+            zones = json.loads(self.shell(f"token={token} url=https://10.0.2.1:8080; {script}"))["zones"]
+            return [zone["name"] for zone in zones if zone["survives_loss"]]
+
+        eventually(lambda: self.assertEqual(failing_checks(), []))
+        with self.network.cut([("east", "west"), ("west", "east")]):
+            eventually(lambda: self.assertIn("connected", failing_checks()))
+            eventually(lambda: self.assertEqual(survived(), ["west"]))
+            self.shell("quoring health --check connected --wait 1m --server https://10.0.3.1:8080")
+        eventually(lambda: self.assertEqual(failing_checks(), []))
+
     def test_two_sites_survive_a_cut_link_and_recover_from_the_loss_of_the_home(self) -> None:
         self.set_up("Two sites")
         eventually(lambda: self.check_survived(["east", "east", "west"], survived=["west"]))

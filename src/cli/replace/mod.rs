@@ -175,8 +175,8 @@ impl Replace {
     fn no_successor(&self) -> Failure {
         let place = self.new.as_ref().map(|new| format!(" at {new}")).unwrap_or_default();
         Failure::Failed(format!(
-            "no new node has joined{place}, so nothing was changed; start one on an empty directory with --join, \
-             or read in its log why it cannot join"
+            "no new node has joined{place}, so nothing was changed; start one on an empty directory with --join \
+             and the old node's --zone, if it had one, or read in its log why it cannot join"
         ))
     }
 }

@@ -162,6 +162,14 @@ fn one(
     Group { voters, counted, sets, planned, leader, outage, culprits }
 }
 
+/// Returns whether the asking node misses a shard's leader that other nodes reach, or reaches no leader at
+/// all. A single lost shard does not count, because it fails at every node.
+pub(super) fn is_cut_off(groups: &[Group]) -> bool {
+    let shards = || groups.iter().filter(|group| group.is_shard());
+    shards().any(|shard| shard.outage == Some(Outage::LeaderCutOff))
+        || shards().all(Group::is_unavailable_shard)
+}
+
 /// Says what a full disk means for the shards on it, which depends on their other replicas.
 pub(super) fn effect_of_full_disk(nodes: &Nodes<'_>, groups: &[Group], shards: &[GroupId]) -> String {
     let refuses = |Voters { up, down, .. }: &&Voters| {

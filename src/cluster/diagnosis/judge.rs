@@ -14,7 +14,7 @@ use super::{
     nodes::{self, Answer, Nodes},
     tokens::Tokens,
     words,
-    zones::{home, layout::Layout, risks, silent},
+    zones::{home, layout::Layout, risks, silent, spelling},
 };
 
 /// The most findings of one kind and severity. The last one stands for all further nodes.
@@ -45,12 +45,14 @@ pub(super) fn judge(
             let layout = Layout::new(map, &nodes, &groups);
             findings.extend(risks::findings(&layout));
             findings.extend(home::unknown(&layout));
+            findings.extend(spelling::findings(&layout));
             findings.extend(nodes.findings());
             findings.extend(groups::findings(&nodes, &groups, tokens));
             findings.extend(map.shards.is_empty().then(|| without_shards(map)));
             diagnosis.linearizable = !map.shards.is_empty()
                 && !map.is_restoring()
                 && !groups.iter().any(groups::Group::is_unavailable_shard);
+            diagnosis.is_cut_off = groups::is_cut_off(&groups);
             diagnosis.nodes = nodes.states();
             diagnosis.zones = layout.describe();
         }

@@ -66,6 +66,7 @@ kinds! {
     SHARDS_UNDER_REPLICATED = "shards-under-replicated" Warning 0;
     HOME_UNKNOWN = "home-unknown" Warning 0;
     ZONE_AT_RISK = "zone-at-risk" Warning 0;
+    ZONES_ALIKE = "zones-alike" Warning 0;
     BACKUP_FAILED = "backup-failed" Warning 0;
     BACKUP_OVERDUE = "backup-overdue" Warning 0;
     BACKUPS_LOST = "backups-lost" Warning 0;
@@ -122,7 +123,7 @@ mod tests {
         }
         // A keyspace that needs a compaction has an alert once it is nearly full.
         let others = [KEYSPACE_NEEDS_COMPACTION, NETWORK_CUT, SHARD_TIME_AHEAD, SNAPSHOTS_RUNNING];
-        let expected = others.into_iter().chain([ZONE_SILENT, ZONE_AT_RISK, HOME_UNKNOWN]);
+        let expected = others.into_iter().chain([ZONE_SILENT, ZONE_AT_RISK, ZONES_ALIKE, HOME_UNKNOWN]);
         assert_eq!(without_alert, expected.map(|kind| kind.name).collect());
         let manual = include_str!("../../../docs/operations/monitoring.md");
         for kind in ALL {

@@ -230,8 +230,9 @@ impl<'a> Nodes<'a> {
             (Some(_), true) if is_displaced => {
                 format!("run `quoring replace {addr}`")
             }
-            (Some(_), true) => {
-                format!("start a new node with --join {seed}, and run `quoring replace {addr}`")
+            (Some(worker), true) => {
+                let zone = words::zone_flag(worker);
+                format!("start a new node with --join {seed}{zone}, and run `quoring replace {addr}`")
             }
             (Some(worker), false) => format!("run `quoring remove {}`", worker.id),
             (None, _) if is_displaced => format!("run `quoring coordinators add {addr}`"),

@@ -3,7 +3,7 @@
 use std::{fmt::Display, time::Duration};
 
 use quoring_api::ids::{GroupId, NodeId};
-use quoring_core::ring::map::ClusterMap;
+use quoring_core::ring::map::{ClusterMap, Worker};
 
 use crate::runtime::shell::quote;
 
@@ -23,6 +23,11 @@ pub(crate) fn node(map: &ClusterMap, node: NodeId) -> String {
         (None, Some(coordinator)) => format!("coordinator {node} at {}", coordinator.addr),
         (None, None) => format!("node {node}"),
     }
+}
+
+/// Returns the flag that a worker's successor needs, with a space before it.
+pub(crate) fn zone_flag(worker: &Worker) -> String {
+    worker.zone.as_ref().map(|zone| format!(" --zone {}", quote(zone))).unwrap_or_default()
 }
 
 /// Returns the command that asks a node why it is not ready.

@@ -283,12 +283,13 @@ pub(crate) async fn readyz(call: Call) -> Result<Response, Problem> {
         Some("safe-to-stop") => {
             node.can_restart().await.and_then(|()| node.safe_to_stop()).map(|()| node.stop_warnings())
         }
+        Some("connected") => inspect::check_connected(&call).await.and(node.ready()).map(|()| Vec::new()),
         Some("linearizable") => {
             inspect::check_linearizable(&call).await.and(node.ready()).map(|()| Vec::new())
         }
         Some(_) => {
             return Err(Problem::invalid(
-                "'check' must be 'ready', 'caught-up', 'safe-to-stop' or 'linearizable'",
+                "'check' must be 'ready', 'caught-up', 'safe-to-stop', 'connected' or 'linearizable'",
             ));
         }
     };

@@ -79,6 +79,15 @@ pub(crate) fn debug_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "object", "description": "A report for people. Its fields may change." })
 }
 
+/// Checks that no other node would serve a client better. For example, only the link between this node's
+/// zone and the home is cut. The node still hears a majority through a third zone, but its writes fail.
+pub(super) async fn check_connected(call: &Call) -> Result<(), String> {
+    match call.gateway.diagnose().await.map_err(|error| error.to_string())?.is_cut_off {
+        true => Err("this node cannot reach the shards' leaders; for the cause, run `quoring status`".into()),
+        false => Ok(()),
+    }
+}
+
 /// Checks that every shard serves this node's linearizable requests. Anybody may ask, so a cluster that
 /// requires tokens names no node.
 pub(super) async fn check_linearizable(call: &Call) -> Result<(), String> {

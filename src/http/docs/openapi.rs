@@ -419,8 +419,9 @@ impl Param {
             Param::Check => (
                 false,
                 components.request(of::<shapes::ReadinessCheck>),
-                "Check 'safe-to-stop' before you restart a node, and 'caught-up' afterwards. 'linearizable' \
-                 also needs a leader with a majority for every shard.",
+                "Check 'safe-to-stop' before you restart a node, and 'caught-up' afterwards. 'connected' \
+                 needs the leaders that other nodes reach, and 'linearizable' needs a leader with a majority \
+                 for every shard.",
             ),
             Param::Consistency => (
                 false,

@@ -35,21 +35,23 @@ pub(super) fn own(node: &Node, kind: Kind, detail: String, remedy: String) -> Fi
 pub(super) fn replacement(roles: &Roles) -> String {
     let node = &roles.node;
     let (member, addr) = (node.router.map().zip(node.id()), quote(node.advertise.as_str()));
-    let worker = member.and_then(|(map, me)| Some(map.workers.get(&me)?.id.clone()));
+    let worker = member.and_then(|(map, me)| map.workers.get(&me).cloned());
+    let zone = worker.as_ref().map(words::zone_flag).unwrap_or_default();
     let has_spare_vote = node.router.map().is_some_and(|map| map.coordinators.len() > 2);
-    match (worker, node.is_listed_coordinator()) {
+    match (worker.map(|worker| worker.id), node.is_listed_coordinator()) {
         // Its replicas may be needed for a majority, so they move before it stops.
         (Some(id), true) if has_spare_vote => format!(
-            "start a new node with --join {addr}, and run `quoring drain {id} --wait`; then stop the old node, \
-             and run `quoring replace {addr} --server {}`",
+            "start a new node with --join {addr}{zone}, and run `quoring drain {id} --wait`; then stop the old \
+             node, and run `quoring replace {addr} --server {}`",
             quote(&other_coordinators(roles))
         ),
         (Some(id), true) => {
-            format!("start a new node with --join {addr}, and run `quoring drain {id} --wait`")
+            format!("start a new node with --join {addr}{zone}, and run `quoring drain {id} --wait`")
         }
         (Some(id), false) => {
+            let zone = if zone.is_empty() { zone } else { format!(" with{zone}") };
             format!(
-                "start another worker, and run `quoring drain {id} --wait`, then run `quoring remove {id}`"
+                "start another worker{zone}, and run `quoring drain {id} --wait`, then run `quoring remove {id}`"
             )
         }
         (None, _) => format!("add another coordinator, and run `quoring coordinators remove {addr}`"),

@@ -20,6 +20,11 @@ pub struct Diagnosis {
     pub findings: Vec<Finding>,
     /// Whether the asked node reaches a leader with a majority for every shard.
     pub linearizable: bool,
+    /// Whether other nodes may serve what the asked node cannot: it misses a leader that they reach, or it
+    /// reaches none.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub is_cut_off: bool,
     /// The nodes of the asked node's map, and that node itself.
     pub nodes: Vec<NodeState>,
     /// The zones, and which losses the cluster survives.

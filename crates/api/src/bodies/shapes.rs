@@ -722,7 +722,10 @@ pub struct UpdateKind(String);
 
 /// What `/readyz` checks.
 #[derive(JsonSchema)]
-#[schemars(extend("enum" = ["ready", "caught-up", "safe-to-stop", "linearizable"], "default" = "ready"))]
+#[schemars(extend(
+    "enum" = ["ready", "caught-up", "safe-to-stop", "linearizable", "connected"],
+    "default" = "ready",
+))]
 pub struct ReadinessCheck(String);
 
 /// An OpenAPI document.

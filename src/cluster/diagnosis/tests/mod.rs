@@ -155,6 +155,14 @@ fn only_a_node_that_is_down_is_to_be_started() {
 }
 
 #[test]
+fn a_node_is_cut_off_only_if_others_may_serve_more() {
+    let scene = || Scene::new(4, &[&[1, 2, 3], &[2, 3, 1], &[4]]);
+    assert!(!scene().lose(4, Answer::Closed).judge().is_cut_off);
+    assert!(scene().cut(2, Answer::Silent(None)).judge().is_cut_off);
+    assert!(Scene::three().lose(2, Answer::Silent(None)).lose(3, Answer::Silent(None)).judge().is_cut_off);
+}
+
+#[test]
 fn a_cut_is_told_from_a_death() {
     let diagnosis = Scene::new(3, &[&[1, 2, 3], &[2, 3, 1]]).cut(2, Answer::Silent(None)).judge();
     assert_eq!(kinds(&diagnosis), [SHARDS_UNAVAILABLE.name, NETWORK_CUT.name]);

@@ -157,6 +157,36 @@ fn coordinators_without_zones_do_not_pass_as_safe() {
 }
 
 #[test]
+fn a_worker_without_a_zone_does_not_pass_as_safe() {
+    let risks = Scene::zoned("abc-", &[&[1, 2, 3], &[1, 2, 4]]).risks();
+    assert_eq!(
+        risks.iter().map(Finding::to_string).collect::<Vec<_>>(),
+        [
+            "the loss of a zone may stop shard 2, as no zone is known for n:4; restart n:4 with --zone, one node at \
+          a time"
+        ]
+    );
+    assert_eq!(Scene::zoned("aab-", &[&[1, 2, 3], &[1, 2, 4]]).at_home(&["a"]).risks(), []);
+}
+
+#[test]
+fn a_voter_that_misses_its_leader_helps_to_survive_no_loss() {
+    let scene = Scene::zoned("abc", &[&[2, 3, 1]]).cut(2, Answer::Silent(None));
+    assert_eq!(scene.survived(), "a");
+}
+
+#[test]
+fn two_spellings_of_a_zone_are_a_finding() {
+    for (other, is_alike) in [("us-east ", true), ("US_East", true), ("us-east1", false)] {
+        let mut scene = Scene::three();
+        for (worker, zone) in scene.map.workers.values_mut().zip(["us-east", other, "west"]) {
+            worker.zone = Some(zone.to_owned());
+        }
+        assert_eq!(kinds(&scene.judge()) == [ZONES_ALIKE.name], is_alike, "{other}");
+    }
+}
+
+#[test]
 fn an_unknown_home_gets_the_nearest_zone() {
     let mut scene = Scene::three().at_home(&["eats", "west", "moon"]);
     for (worker, zone) in scene.map.workers.values_mut().zip(["east", "west", "far"]) {
@@ -186,6 +216,6 @@ fn a_silent_zone_is_the_one_cause_of_the_findings_about_its_nodes() {
         "all workers of zone c are silent; the cluster waits for them until 1970-01-01T00:11:00.000Z (in 10m), and \
          then replaces their copies; meanwhile, shards 1 and 2 have 2 copies; \
          restart worker w3 at n:3 and worker w4 at n:4; if the zone is lost for good, start a new node with \
-         --join n:1, and run `quoring replace n:3`, then run `quoring remove w4`"
+         --join n:1 --zone c, and run `quoring replace n:3`, then run `quoring remove w4`"
     );
 }

@@ -60,6 +60,15 @@ impl<'a> Layout<'a> {
         has_quorum(sets, |node| counts(node) && self.zone(node).is_some_and(|zone| zone != lost))
     }
 
+    /// Returns whether a voter is cut off from a leader that is out of this node's reach. Any other leader
+    /// tells by itself which voters it can count on.
+    fn misses_leader(&self, voter: NodeId, group: &Group) -> bool {
+        let nodes = self.nodes;
+        group.leader.filter(|leader| !nodes.is_reached(*leader)).is_some_and(|leader| {
+            voter == nodes.me || nodes.report(voter).is_some_and(|report| report.misses.contains(&leader))
+        })
+    }
+
     /// Returns each zone with the effect of its loss at this moment, so voters that are down do not count.
     pub(in crate::cluster::diagnosis) fn describe(&self) -> Zones {
         let map = self.nodes.map;
@@ -76,7 +85,7 @@ impl<'a> Layout<'a> {
             }
         }
         for group in self.groups {
-            let counts = |node: &NodeId| group.counted.up.contains(node);
+            let counts = |node: &NodeId| group.counted.up.contains(node) && !self.misses_leader(*node, group);
             if !group.is_shard() {
                 for (zone, state) in &mut states {
                     state.loss_stops_coordinators = !self.surely_survive(&group.sets, zone, counts);

@@ -4,3 +4,4 @@ pub(super) mod home;
 pub(super) mod layout;
 pub(super) mod risks;
 pub(crate) mod silent;
+pub(super) mod spelling;

@@ -41,7 +41,8 @@ pub(in crate::cluster::diagnosis) fn findings(layout: &Layout<'_>) -> Vec<Findin
         }
     }
     let home = layout.homes.iter().map(String::as_str).find(|zone| risks.workers.contains_key(zone));
-    risks.home = home.filter(|_| risks.has_two_sites());
+    let sites = risks.workers.len().max(1 + usize::from(risks.unlabelled_workers > 0));
+    risks.home = home.filter(|_| sites == 2);
 
     let mut findings = Vec::new();
     let mut shards: BTreeMap<&str, Vec<&Group>> = BTreeMap::new();
@@ -51,10 +52,11 @@ pub(in crate::cluster::diagnosis) fn findings(layout: &Layout<'_>) -> Vec<Findin
             needed.into_iter().for_each(|zone| shards.entry(zone).or_default().push(group));
         } else {
             findings.extend(needed.iter().map(|zone| risks.of_coordinators(zone, group)));
-            findings.extend(risks.of_unlabelled_coordinators(group, &needed));
+            findings.extend(risks.of_unlabelled_coordinators(group));
         }
     }
     findings.extend(shards.iter().map(|(zone, groups)| risks.of_shards(zone, groups)));
+    findings.extend(risks.of_unlabelled_workers());
     findings
 }
 
@@ -103,16 +105,46 @@ impl Risks<'_> {
         self.finding(zone, &[group], &effect, || self.spread_coordinators())
     }
 
-    /// Describes the coordinators without a zone, if they may make a further zone `needed`.
-    fn of_unlabelled_coordinators(&self, group: &Group, needed: &BTreeSet<&str>) -> Option<Finding> {
+    /// Returns whether the voters without a zone may make a group need a further zone.
+    fn is_unsure(&self, group: &Group) -> bool {
+        let needed = self.of(&group.sets);
+        self.layout.names().into_iter().any(|zone| {
+            Some(zone) != self.home
+                && !needed.contains(zone)
+                && !self.layout.surely_survive(&group.sets, zone, |_| true)
+        })
+    }
+
+    /// Describes the workers without a zone. Placement takes each for a zone of its own, wherever it stands.
+    fn of_unlabelled_workers(&self) -> Option<Finding> {
+        let layout = self.layout;
+        let groups = || layout.groups.iter().filter(|group| group.is_shard() && self.is_unsure(group));
+        let voters = groups().flat_map(|group| group.sets.iter().flatten());
+        let is_unlabelled = |node: &&NodeId| {
+            layout.nodes.map.workers.get(node).is_some_and(|it| it.zone.is_none() && !it.draining)
+        };
+        let unlabelled: BTreeSet<NodeId> = voters.filter(is_unlabelled).copied().collect();
+        let addrs = Some(layout.nodes.addrs(unlabelled)).filter(|addrs| !addrs.is_empty())?;
+        let shards: Vec<_> = groups().map(|group| group.counted.group).collect();
+        let names = words::list(&addrs);
+        let mut finding = ZONE_AT_RISK.finding(
+            format!(
+                "the loss of a zone may stop {}, as no zone is known for {names}",
+                words::shards(&shards)
+            ),
+            format!("restart {names} with --zone, one node at a time"),
+        );
+        finding.nodes = addrs;
+        finding.shards = shards;
+        Some(as_notice(finding))
+    }
+
+    fn of_unlabelled_coordinators(&self, group: &Group) -> Option<Finding> {
+        if !self.is_unsure(group) {
+            return None;
+        }
         let layout = self.layout;
         let map = layout.nodes.map;
-        let is_unsure = |zone: &&str| {
-            Some(*zone) != self.home
-                && !needed.contains(zone)
-                && !layout.surely_survive(&group.sets, zone, |_| true)
-        };
-        layout.names().into_iter().find(is_unsure)?;
         let unlabelled = || map.coordinators.keys().copied().filter(|node| layout.zone(node).is_none());
         let addrs = Some(layout.nodes.addrs(unlabelled())).filter(|addrs| !addrs.is_empty())?;
         let names = words::list(&addrs);
