@@ -8,7 +8,8 @@ from harness import ClientsTest
 from nodes import Cluster, eventually
 from proxy import Proxy
 
-CHECKS = ("/nodes", "/readyz", "/healthz", "/ring/led")
+CONNECTED = "/readyz?check=connected"
+CHECKS = ("/nodes", "/readyz", CONNECTED, "/healthz", "/ring/led")
 
 
 class Gateway(Proxy):
@@ -19,7 +20,9 @@ class Gateway(Proxy):
     advertised = None
 
     def forward(self, request, client):
-        if self.is_cut_off and request.target not in ("/nodes", "/healthz"):
+        # A node that misses only the home is ready, and answers stale reads.
+        is_local = request.target in ("/nodes", "/healthz", "/readyz") or "consistency=stale" in request.target
+        if self.is_cut_off and not is_local:
             problem = {"type": "urn:quoring:problem:unavailable", "status": 503, "outcome": "none"}
             headers = {"Content-Type": "application/problem+json", "Quoring-Request-Id": "0"}
             return self.answer(client, 503, headers, json.dumps(problem).encode())
@@ -122,26 +125,48 @@ class Zones(ClientsTest):
 
         self.each(lambda client: eventually("a mirror begins in the east", lambda: begins_in_the_zone(client)))
 
-    def test_a_failure_leads_to_the_other_node_of_the_zone(self):
+    def test_a_retry_leaves_the_zone_and_later_calls_use_its_other_node(self):
         self.begin()
 
         def play(client):
-            # The west follows in turn, whichever node of the east fails.
-            west = self.proxy(Gateway, self.cluster.nodes[0])
-            client.gateways.append(west)
-            self.dial(client, order=(1, 0, 2, 3), zone="east")
+            # The other node of the east follows in turn.
+            self.dial(client, order=(1, 2, 0), zone="east")
             east = client.gateways[1:3]
             eventually("both are checked", lambda: self.add(client) and all(it.count("GET", "/readyz") for it in east))
+            for gateway in east:
+                gateway.is_cut_off = True
+            self.assertIn(self.add(client), [{0, 1}, {0, 2}])
+            east[1].is_cut_off = False
+            eventually("the calls go to the other node", lambda: self.add(client) == {2})
 
-            def stays_in_the_east():
-                if len(used := self.add(client)) > 1 or not used <= {1, 2}:
-                    return False
-                failing = client.gateways[used.pop()]
-                failing.is_cut_off = True
-                passed, failing.is_cut_off = self.add(client), False
-                return passed == {1, 2}
+        self.each(play)
 
-            eventually("a retry stays in the east", stays_in_the_east)
+    def test_stale_reads_stay_in_a_zone_that_is_cut_off(self):
+        self.begin()
+
+        def play(client):
+            west = client.gateways[0]
+            client("connect", servers=[self.cluster.nodes[0].url])
+            client("put", key=client.own, value="v")
+            self.dial(client, zone="west")
+            eventually("the west is checked", lambda: self.add(client) == {0} and west.count("GET", "/readyz"))
+            west.is_cut_off = True
+            eventually("a check has failed", lambda: self.add(client) and west.count("GET", CONNECTED))
+            client("get_stale", key=client.own)
+            self.assertEqual([gateway.count("GET", "/kv/") for gateway in client.gateways], [1, 0, 0])
+
+        self.each(play)
+
+    def test_a_listed_node_of_the_zone_is_preferred_to_a_load_balancer(self):
+        self.begin()
+
+        def play(client):
+            balancer = self.proxy(Gateway, self.cluster.nodes[0])
+            for gateway in balancer, *client.gateways:
+                gateway.advertised = {f"127.0.0.1:{other.port}": other.url for other in client.gateways}
+            client("connect", servers=[balancer.url, client.gateways[0].url], timeout=60, zone="west")
+            eventually("the calls go to the listed node", lambda: self.add(client) == {0})
+            self.assertEqual(balancer.count("GET", "/readyz"), 0)
 
         self.each(play)
 
@@ -173,7 +198,7 @@ class Zones(ClientsTest):
             west.cut_streams()
             self.until_at(client, {1, 2})
             west.requests.clear()
-            eventually("two checks have failed", lambda: self.add_and_see(client) and west.count("GET", "/readyz") > 1)
+            eventually("two checks have failed", lambda: self.add_and_see(client) and west.count("GET", CONNECTED) > 1)
             self.assertEqual(west.work(), [])
             west.is_cut_off = False
             self.until_back(client, 0)
@@ -193,6 +218,16 @@ class Zones(ClientsTest):
 
             client("connect", timeout=60, discover=True)
             eventually("a call reaches the west", reaches_the_west)
+
+        self.each(play)
+
+    def test_the_read_of_an_absent_key_starts_the_discovery(self):
+        self.begin()
+
+        def play(client):
+            self.dial(client, order=(1,), discover=True)
+            self.assertIsNone(client("get", key=f"{client.own}absent"))
+            self.assertTrue(client.gateways[1].count("GET", "/nodes"))
 
         self.each(play)
 

@@ -176,11 +176,12 @@ export class Connection {
     if (checks.text(zone, "zone")) {
       /** @type {(node: Node, path: string) => Promise<Answer>} */
       const ask = (node, path) => this.#attempt(node, { method: "GET", path, isHint: true }, Infinity, CHECK_MS);
-      this.zone = new Zone(
-        zone,
-        { list: (node) => ask(node, "/nodes").then(jsonOf), ready: (node) => ask(node, "/readyz") },
-        (message) => this.warn(message),
-      );
+      /** @param {Node} node */
+      const list = async (node) => {
+        const answer = await ask(node, "/nodes");
+        return { nodes: [], ...jsonOf(answer), urls: this.urlsIn(answer, zone) };
+      };
+      this.zone = new Zone(zone, { list, ask }, (message) => this.warn(message));
     }
   }
 
@@ -425,7 +426,8 @@ export class Connection {
     if (this.zone) await this.zone.follow(this.nodes, timeoutMs, signal);
     // A fit node of the client's zone takes precedence over a leader elsewhere.
     const fit = this.#leaders && this.zone?.fit(this.nodes);
-    const leader = this.#leaders?.find(fit?.length ? fit : this.nodes, request);
+    const near = !isWrite && request.query?.consistency === "stale" ? this.zone?.forStaleRead(this.nodes) : undefined;
+    const leader = near ?? this.#leaders?.find(fit?.length ? fit : this.nodes, request);
     let node = leader ?? this.firstNode();
     /** @type {[Schedule?, Failure?]} */
     let [schedule, reported] = [];
@@ -465,6 +467,8 @@ export class Connection {
         if (failure.problem && node !== leader) this.#keepUsing(node);
         const isRecorded = status === 404 || status === 412 || (status === 409 && !request.hasLease);
         if (isRecorded) this.#births.drop(request);
+        // A client that only polls an absent key gets no other answer.
+        if (isRecorded && began >= this.#discoveryAt) await this.discover(node, deadline);
         throw isRepeatable && isRecorded ? failure : inDoubt(failure);
       }
       // What a node has said tells more than the silence of one that is down.
@@ -509,13 +513,13 @@ export class Connection {
    * @type {(schedule: Schedule, node: Node, failure: Failure) => [Node, number]}
    */
   passOver(schedule, node, failure) {
-    const next = schedule.next(this.nodes, node, failure, (other) => this.zone?.rank(other) ?? 0);
     if (failure.remedy !== "slow") {
       // The node may come back as part of a restored cluster.
       this.#discoveryAt = Math.min(this.#discoveryAt, this.#discoveredAt + failures.SILENT_PAUSE_MS);
       this.#leaders?.forget(node);
       this.zone?.noteFailure(node, this.nodes);
     }
+    const next = schedule.next(this.nodes, node, failure, (other) => this.zone?.rank(other) ?? 0);
     if (this.current === node) this.#keepUsing(next[0]);
     return next;
   }
@@ -580,12 +584,13 @@ export class Connection {
 
   /**
    * Reads the answer to `GET /nodes`. A client with TLS sends its token to no node without.
-   * @type {(answer: Answer) => string[]}
+   * @type {(answer: Answer, zone?: string) => string[]}
    */
-  urlsIn(answer) {
+  urlsIn(answer, zone) {
     const scheme = this.seeds.some((url) => url.startsWith("https:")) ? "https" : "http";
-    /** @type {{ addr: string, url?: string }[]} */
-    const nodes = jsonOf(answer).nodes;
+    /** @type {{ addr: string, url?: string, zone?: string }[]} */
+    const listed = jsonOf(answer).nodes;
+    const nodes = listed.filter((node) => zone === undefined || node.zone === zone);
     return nodes.map(({ addr, url }) => parseUrl(url ?? `${scheme}://${addr}`)).filter((url) => url.startsWith(scheme));
   }
 }

@@ -3,12 +3,15 @@
 // The client asks each of its own nodes for that node's zone, because an address that the user has given may be a
 // tunnel or another name, which no list of the cluster has. An answer is only a hint: any node answers any request.
 // Requests prompt the checks, because a timer would keep Node running.
+//
+// The nodes of a zone share their links, so a failure at one of them makes all unfit until they pass a check. A renewal
+// would otherwise wait for each node of a zone that is cut off, and lose its lock meanwhile.
 
 import { Notifier, now } from "./time.js";
 
 /** @typedef {import("./nodes.js").Node} Node */
-/** @typedef {{ zone?: string, nodes: { zone?: string }[] }} Listed An older node names no zones. */
-/** @typedef {{ list(node: Node): Promise<Listed>, ready(node: Node): Promise<unknown> }} Questions */
+/** @typedef {{ zone?: string, nodes: { zone?: string }[], urls: string[] }} Listed The URLs are those of the zone. */
+/** @typedef {{ list(node: Node): Promise<Listed>, ask(node: Node, path: string): Promise<unknown> }} Questions */
 
 /** How long the client waits for each answer of a check. */
 export const CHECK_MS = 2000;
@@ -17,12 +20,14 @@ const RECHECK_MS = 60_000;
 const [FIRST_REST_MS, MAX_REST_MS] = [1000, 8000];
 /** How long the first calls wait for a fit node. A mirror would otherwise fetch its snapshot from another zone. */
 const FIRST_WAIT_MS = 500;
-/** The ranks of nodes. A fit node is in the zone, was ready at its last check, and has not failed since. */
+/** The ranks of nodes. A fit node is in the zone, was ready at its last check, and none there has failed since. */
 const [FIT, OTHER, FAILED] = [0, 1, 2];
 
 class Known {
   rank = OTHER;
   isInZone = false;
+  /** Whether the node has named its zone in its last check. */
+  answers = false;
   isChecked = false;
   checkAt = -Infinity;
   restMs = FIRST_REST_MS;
@@ -75,6 +80,15 @@ export class Zone {
     return nodes.filter((node) => this.rank(node) === FIT);
   }
 
+  /**
+   * Returns a node of the zone that answers, while none is fit. Stale reads need no other zone.
+   * @param {Node[]} nodes
+   */
+  forStaleRead(nodes) {
+    if (this.fit(nodes).length) return undefined;
+    return nodes.find((node) => this.#of(node).isInZone && this.#of(node).answers && node.silentAt <= node.heardAt);
+  }
+
   /** @type {(node: Node, nodes: Node[]) => boolean} Whether a stream from this node is to move into the zone. */
   callsBack(node, nodes) {
     return !this.#of(node).isInZone && this.fit(nodes).length > 0;
@@ -100,43 +114,54 @@ export class Zone {
   #beginChecks(nodes) {
     const at = now();
     for (const node of nodes) {
-      const known = this.#of(node);
       // The calls that have found the node silent may have been aborted.
-      if (known.rank === FIT && node.silentAt > node.heardAt) known.fail();
+      if (this.#of(node).rank === FIT && node.silentAt > node.heardAt) this.#fail(node, nodes);
+    }
+    for (const node of nodes) {
+      const known = this.#of(node);
       if (known.checkAt > at || node.foreignUntil > at) continue;
       known.checkAt = at + 2 * CHECK_MS;
-      this.#check(node, known);
+      this.#check(node, nodes);
     }
   }
 
-  /** @type {(node: Node, known: Known) => Promise<void>} It never throws. */
-  async #check(node, known) {
+  /** @type {(node: Node, nodes: Node[]) => Promise<void>} It never throws. */
+  async #check(node, nodes) {
+    const known = this.#of(node);
+    let listed;
     try {
-      const { zone, nodes } = await this.#questions.list(node);
-      known.isInZone = zone === this.#name;
-      // A node that is cut off from the other zones still lists the nodes.
-      if (known.isInZone) await this.#questions.ready(node);
-      else if (!this.#hasWarned && nodes.every((other) => other.zone !== this.#name)) {
+      listed = await this.#questions.list(node);
+      const { zone, urls } = listed;
+      // An unlisted address may be a load balancer, whose next request goes to another zone.
+      const isOutdone = nodes.some((other) => this.rank(other) !== FAILED && urls.includes(other.url));
+      [known.isInZone, known.answers] = [zone === this.#name && (urls.includes(node.url) || !isOutdone), true];
+      if (known.isInZone) {
+        // A node that is cut off from the leaders still lists the nodes, and may even be ready.
+        await this.#questions.ask(node, known.rank === FAILED ? "/readyz?check=connected" : "/readyz");
+      } else if (!this.#hasWarned && listed.nodes.every((other) => other.zone !== this.#name)) {
         this.#hasWarned = true;
         this.#warn(`${node.url} lists no node in the zone ${JSON.stringify(this.#name)}`);
       }
       if (known.rank !== FAILED) known.restMs = FIRST_REST_MS;
       [known.rank, known.checkAt] = [known.isInZone ? FIT : OTHER, now() + RECHECK_MS];
     } catch {
+      known.answers = listed !== undefined;
       known.fail();
     }
     known.isChecked = true;
     this.#checked.notify();
   }
 
-  /**
-   * Also checks the other fit nodes at once, or a call would wait for each node of a silent zone in turn.
-   * @type {(node: Node, nodes: Node[]) => void}
-   */
+  /** @type {(node: Node, nodes: Node[]) => void} */
   noteFailure(node, nodes) {
     if (this.#of(node).rank !== FIT) return;
-    this.#of(node).fail();
-    for (const other of this.fit(nodes)) this.#of(other).checkAt = -Infinity;
+    this.#fail(node, nodes);
     this.#beginChecks(nodes);
+  }
+
+  /** @type {(node: Node, nodes: Node[]) => void} Lets a node rest, and makes the checks of the other ones due. */
+  #fail(node, nodes) {
+    this.#of(node).fail();
+    for (const other of this.fit(nodes)) Object.assign(this.#of(other), { rank: FAILED, checkAt: -Infinity });
   }
 }

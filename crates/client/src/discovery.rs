@@ -41,9 +41,13 @@ impl Client {
         let Listed { nodes, cluster } = self.parse(&response, Outcome::None)?;
         let id = cluster.filter(|_| is_given).map(HeaderValue::try_from).transpose();
         let id = id.map_err(|error| Error::unexpected_response(self.server(), error, Outcome::None))?;
+        Ok((self.servers_of(nodes.iter()), id))
+    }
+
+    pub(super) fn servers_of<'n>(&self, nodes: impl Iterator<Item = &'n ListedNode>) -> Vec<Server> {
         let is_secure = self.servers().iter().any(Server::is_secure);
-        let servers = nodes.iter().filter_map(|node| server_of(node, is_secure));
-        Ok((servers.filter(|server| server.is_secure() || !is_secure).collect(), id))
+        let servers = nodes.filter_map(|node| server_of(node, is_secure));
+        servers.filter(|server| server.is_secure() || !is_secure).collect()
     }
 
     /// Returns a client that also tries the other [nodes](Client::nodes), so that one address is enough to

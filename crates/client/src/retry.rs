@@ -50,7 +50,7 @@ impl Client {
         // Nothing is gained by leaving a server if no other one may be asked afterwards.
         let patience = if is_repeatable { attempt_timeout } else { timeout };
         self.follow_zone().await;
-        let leader = self.leader_of(&request);
+        let leader = self.near_server(&request).or_else(|| self.leader_of(&request));
         let mut schedule =
             Schedule::new(leader.unwrap_or_else(|| self.current()), servers.len(), caller.began);
         let (mut outcome, mut reported) = (Outcome::None, None::<Error>);

@@ -1,4 +1,7 @@
 //! Which servers are in the zone that a client prefers, and which of those are fit for requests.
+//!
+//! The servers of a zone share their links, so a failure at one of them makes all unfit until they pass a
+//! check. A call would otherwise wait for each server of a zone that is cut off.
 
 use std::{
     sync::{
@@ -33,7 +36,7 @@ const FIRST_WAIT: Duration = Duration::from_millis(500);
 /// The order in which a call tries the servers that it may ask equally soon.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rank {
-    /// The server is in the zone, was ready at its last check, and has not failed since.
+    /// The server is in the zone, was ready at its last check, and no server of the zone has failed since.
     Fit,
     Other,
     Failed,
@@ -53,6 +56,8 @@ pub(super) struct Zone {
 struct Known {
     rank: Rank,
     is_in_zone: bool,
+    /// Whether the server has named its zone in its last check.
+    answers: bool,
     is_checked: bool,
     check_at: Option<Instant>,
     rest: Duration,
@@ -80,6 +85,7 @@ impl Zone {
         let known = Known {
             rank: Rank::Other,
             is_in_zone: false,
+            answers: false,
             is_checked: false,
             check_at: None,
             rest: FIRST_REST,
@@ -109,6 +115,12 @@ impl Zone {
         (first..known.len()).chain(0..first).find(|&server| known[server].rank == Rank::Fit)
     }
 
+    /// Returns a server of the zone that answers, while none is fit. Stale reads need no other zone.
+    pub(super) fn for_stale_read(&self) -> Option<usize> {
+        let near = self.known().iter().position(|known| known.is_in_zone && known.answers);
+        near.filter(|&server| self.fit_from(server).is_none())
+    }
+
     /// Returns whether a stream from this server is to move into the zone.
     pub(super) fn calls_back(&self, server: usize) -> bool {
         let is_in_zone = self.known()[server].is_in_zone;
@@ -128,9 +140,11 @@ impl Zone {
         due
     }
 
-    /// Records whether a server calls the zone its own.
-    pub(super) fn note_membership(&self, server: usize, is_in_zone: bool) {
-        self.known()[server].is_in_zone = is_in_zone;
+    /// Records whether a server calls the zone its own. `None` means that it has not answered.
+    pub(super) fn note_membership(&self, server: usize, is_in_zone: Option<bool>) {
+        let known = &mut self.known()[server];
+        known.answers = is_in_zone.is_some();
+        known.is_in_zone = is_in_zone.unwrap_or(known.is_in_zone);
     }
 
     /// Records the end of a check.
@@ -145,13 +159,16 @@ impl Zone {
         self.checked.notify_waiters();
     }
 
-    /// Records that a request has failed at a server. If that server was fit, the checks of the other fit
-    /// ones become due, or a call would wait for each server of a silent zone in turn.
+    /// Records that a request has failed at a server. If that server was fit, it rests, and the checks of the
+    /// other fit ones become due.
     pub(super) fn note_failure(&self, server: usize) {
         let mut known = self.known();
         if known[server].rank == Rank::Fit {
             known[server].fail();
-            known.iter_mut().filter(|other| other.rank == Rank::Fit).for_each(|other| other.check_at = None);
+            for other in known.iter_mut().filter(|other| other.rank == Rank::Fit) {
+                other.rank = Rank::Failed;
+                other.check_at = None;
+            }
         }
     }
 

@@ -25,6 +25,13 @@ impl Client {
         self.zone.as_ref().and_then(|zone| zone.fit_from(server)).is_none_or(|fit| fit == server)
     }
 
+    /// Returns the server for a stale read, if that is not the server of other calls.
+    pub(super) fn near_server(&self, request: &Request) -> Option<usize> {
+        let zone = self.zone.as_ref()?;
+        request.path.query()?.split('&').find(|parameter| *parameter == "consistency=stale")?;
+        zone.for_stale_read()
+    }
+
     /// Begins the checks that are due. Only the first calls wait, each for a small part of its timeout at
     /// most.
     pub(super) async fn follow_zone(&self) {
@@ -57,13 +64,22 @@ impl Client {
     }
 
     async fn check_zone(&self, server: usize, zone: &Zone) -> Result<(), Error> {
+        let answer = self.ask_in_check(server, "/nodes").await;
+        let answer = answer.inspect_err(|_| zone.note_membership(server, None))?;
         // An older node names no zones.
-        let listed: NodeList = self.parse(&self.ask_in_check(server, "/nodes").await?, Outcome::None)?;
+        let listed: NodeList = self.parse(&answer, Outcome::None)?;
         let is_named = |other: &Option<String>| other.as_ref() == Some(&zone.name);
-        zone.note_membership(server, is_named(&listed.zone));
-        if is_named(&listed.zone) {
-            // A node that is cut off from the other zones still lists the nodes.
-            self.ask_in_check(server, "/readyz").await?;
+        let of_zone = self.servers_of(listed.nodes.iter().filter(|node| is_named(&node.zone)));
+        let is_listed = |index: usize| of_zone.contains(&self.servers()[index]);
+        // An unlisted address may be a load balancer, whose next request goes to another zone.
+        let is_outdone =
+            (0..self.servers().len()).any(|other| zone.rank(other) != Rank::Failed && is_listed(other));
+        let is_in_zone = is_named(&listed.zone) && (is_listed(server) || !is_outdone);
+        zone.note_membership(server, Some(is_in_zone));
+        if is_in_zone {
+            // A node that is cut off from the leaders still lists the nodes, and may even be ready.
+            let path = if zone.rank(server) == Rank::Failed { "/readyz?check=connected" } else { "/readyz" };
+            self.ask_in_check(server, path).await?;
         } else if !listed.nodes.iter().any(|node| is_named(&node.zone)) && zone.take_warning() {
             tracing::warn!("{} lists no node in the zone {:?}", self.servers()[server], zone.name);
         }

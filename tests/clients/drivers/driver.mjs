@@ -82,6 +82,9 @@ const calls = {
     const entry = await db.get(key);
     return entry && { value: shown(entry.value), version: `${entry.version}` };
   },
+  async get_stale({ key }) {
+    return shown((await db.stale().get(key)).value);
+  },
   async put({ key, value, version }) {
     return `${await db.put(key, bytesOf(value), { version: version && BigInt(version) })}`;
   },

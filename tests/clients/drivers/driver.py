@@ -78,6 +78,9 @@ class Driver:
         entry = await done(self.db.get(named(key)))
         return entry and {"value": shown(entry.value), "version": str(entry.version)}
 
+    async def get_stale(self, key):
+        return shown((await done(self.db.stale().get(named(key)))).value)
+
     async def put(self, key, value, version=None):
         return str(await done(self.db.put(named(key), value.encode("latin-1"), version=version and int(version))))
 

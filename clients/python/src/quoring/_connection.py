@@ -183,7 +183,7 @@ class Connection:
         """Makes all that belongs to one process and one event loop."""
         self.nodes = [self._node(url) for url in urls]
         self.current = self.nodes[0]
-        self.zone = Zone(self.runtime, self._zone_name, self._ask_in_check) if self._zone_name else None
+        self.zone = Zone(self.runtime, self._zone_name, self._ask_in_check, self.urls_in) if self._zone_name else None
         self._lanes = {lane: Gate(self.runtime, places) for lane, places in self._places.items()}
         self._turns: weakref.WeakKeyDictionary[object, Gate] = weakref.WeakKeyDictionary()
         self.lines = Lines(self.runtime)
@@ -385,7 +385,7 @@ class Connection:
         limit = (patience or timeout / 2) if is_repeatable else timeout
         if self.zone and not self.is_closed:
             await self.zone.follow(self.nodes, timeout)
-        leader = self._leader_of(request)
+        leader = self._near_node(request) or self._leader_of(request)
         node, schedule, reported = leader or self.first_node(), None, None
         if self._doubted and request.headers.get("Idempotency-Key") in self._doubted:
             request.is_in_doubt = True
@@ -402,6 +402,9 @@ class Connection:
             if failure.remedy is Remedy.NONE or (request.is_in_doubt and not is_repeatable):
                 if failure.problem and node is not leader:
                     self._keep_using(node)
+                if failure.error.status in request.verdicts and began >= self._discovery_at:
+                    # A client that only polls an absent key gets no other answer.
+                    await self.discover(node, deadline)
                 is_decided = is_repeatable and failure.error.status in request.verdicts
                 if is_decided:
                     self._births.drop(request.scope())
@@ -463,6 +466,11 @@ class Connection:
             self._births.keep(request.scope(), request.headers.get(BIRTH_HEADER))
         return unknown(cause, key)
 
+    def _near_node(self, request: Request) -> Node | None:
+        if self.zone is None or request.is_write or (request.query or {}).get("consistency") != "stale":
+            return None
+        return self.zone.for_stale_read(self.nodes)
+
     def _leader_of(self, request: Request) -> Node | None:
         if self._leaders is None or len(self.nodes) < 2 or self.is_closed:
             return None
@@ -510,7 +518,6 @@ class Connection:
 
     def pass_over(self, schedule: Schedule, node: Node, failure: Failure) -> tuple[Node, float]:
         """Returns the node to ask after a failure, and when. Other calls begin there, too."""
-        following, at = schedule.next(self.nodes, node, failure, self.zone.rank if self.zone else None)
         if failure.remedy is not Remedy.SLOW_DOWN:
             # The node may come back as part of a restored cluster.
             self._discovery_at = min(self._discovery_at, self._discovered_at + _failures.SILENT_PAUSE_SECONDS)
@@ -518,6 +525,7 @@ class Connection:
                 self._leaders.forget(node)
             if self.zone:
                 self.zone.note_failure(node, self.nodes)
+        following, at = schedule.next(self.nodes, node, failure, self.zone.rank if self.zone else None)
         if self.current is node:
             self._keep_using(following)
         return following, at
@@ -570,13 +578,14 @@ class Connection:
         for removed in set(before) - set(self.nodes):
             await removed.close()
 
-    def urls_in(self, response: Response) -> list[str]:
+    def urls_in(self, response: Response, zone: str | None = None) -> list[str]:
         """Reads the answer to `GET /nodes`. A client with TLS sends its token to no node without."""
         scheme = "https" if self._tls else "http"
         urls = []
         for node in parse(response)["nodes"]:
             with contextlib.suppress(ValueError):
-                urls.append(parse_url(node.get("url") or f"{scheme}://{node['addr']}"))
+                if zone in (None, node.get("zone")):
+                    urls.append(parse_url(node.get("url") or f"{scheme}://{node['addr']}"))
         return [url for url in urls if url.startswith(scheme)]
 
 

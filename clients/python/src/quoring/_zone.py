@@ -2,6 +2,9 @@
 
 The client asks each of its own nodes for that node's zone, because an address that the user has given may be a tunnel
 or another name, which no list of the cluster has. An answer is only a hint: any node answers any request.
+
+The nodes of a zone share their links, so a failure at one of them makes all unfit until they pass a check. A renewal
+would otherwise wait for each node of a zone that is cut off, and lose its lock meanwhile.
 """
 
 from __future__ import annotations
@@ -31,11 +34,12 @@ FIRST_WAIT_SECONDS = 0.5
 """How long the first calls wait for a fit node. A mirror would otherwise fetch its snapshot from another zone."""
 
 Ask = Callable[[Node, str], Awaitable[Response]]
+UrlsIn = Callable[[Response, str], list[str]]
 
 
 class Rank(enum.IntEnum):
     FIT = 0
-    """The node is in the zone, was ready at its last check, and has not failed since."""
+    """The node is in the zone, was ready at its last check, and no node of the zone has failed since."""
     OTHER = 1
     FAILED = 2
 
@@ -44,6 +48,8 @@ class Rank(enum.IntEnum):
 class _Known:
     rank: Rank = Rank.OTHER
     is_in_zone: bool = False
+    answers: bool = False
+    """Whether the node has named its zone in its last check."""
     is_checked: bool = False
     check_at: float = -math.inf
     rest: float = FIRST_REST_SECONDS
@@ -56,10 +62,11 @@ class _Known:
 class Zone:
     """What the checks have found. Threads that come at the same moment may each check, which does no harm."""
 
-    def __init__(self, runtime: Runtime, name: str, ask: Ask) -> None:
+    def __init__(self, runtime: Runtime, name: str, ask: Ask, urls_in: UrlsIn) -> None:
         self._runtime = runtime
         self._name = name
         self._ask = ask
+        self._urls_in = urls_in
         self._known: weakref.WeakKeyDictionary[Node, _Known] = weakref.WeakKeyDictionary()
         self._checked = runtime.signal()
         self._waits_until: float | None = None
@@ -73,6 +80,11 @@ class Zone:
 
     def fit(self, nodes: list[Node]) -> list[Node]:
         return [node for node in nodes if self.rank(node) is Rank.FIT]
+
+    def for_stale_read(self, nodes: list[Node]) -> Node | None:
+        """Returns a node of the zone that answers, while none is fit. Stale reads need no other zone."""
+        near = (node for node in nodes if self._of(node).is_in_zone and self._of(node).answers)
+        return None if self.fit(nodes) else next((node for node in near if node.silent_at <= node.heard_at), None)
 
     def calls_back(self, node: Node, nodes: list[Node]) -> bool:
         """Returns whether a stream from this node is to move into the zone."""
@@ -98,20 +110,25 @@ class Zone:
             known = self._of(node)
             # The calls that have found the node silent may have been cancelled.
             if known.rank is Rank.FIT and node.silent_at > node.heard_at:
-                known.fail()
+                self._fail(node, nodes)
+        for node in nodes:
+            known = self._of(node)
             if known.check_at <= now and node.foreign_until <= now:
                 known.check_at = now + 2 * CHECK_SECONDS
-                check = functools.partial(self._check, node, known)
+                check = functools.partial(self._check, node, nodes)
                 known.cancel = self._runtime.spawn(f"zone of {node.url}", check)
         return True
 
-    async def _check(self, node: Node, known: _Known) -> None:
+    async def _check(self, node: Node, nodes: list[Node]) -> None:
+        known, listed = self._of(node), None
         try:
-            known.is_in_zone = self._is_named_in(node, await self._ask(node, "/nodes"))
+            listed = await self._ask(node, "/nodes")
+            known.is_in_zone, known.answers = self._is_named_in(node, nodes, listed), True
             if known.is_in_zone:
-                # A node that is cut off from the other zones still lists the nodes.
-                await self._ask(node, "/readyz")
+                # A node that is cut off from the leaders still lists the nodes, and may even be ready.
+                await self._ask(node, "/readyz?check=connected" if known.rank is Rank.FAILED else "/readyz")
         except Failure:
+            known.answers = listed is not None
             known.fail()
         else:
             if known.rank is not Rank.FAILED:
@@ -120,24 +137,30 @@ class Zone:
         known.is_checked = True
         self._checked.notify()
 
-    def _is_named_in(self, node: Node, response: Response) -> bool:
+    def _is_named_in(self, node: Node, nodes: list[Node], response: Response) -> bool:
         """Returns whether a node calls the zone its own. An older node names no zones."""
         with contextlib.suppress(ValueError, LookupError, TypeError, AttributeError, RecursionError):
             listed = json.loads(response.body)
             if listed.get("zone") == self._name:
-                return True
+                # An unlisted address may be a load balancer, whose next request goes to another zone.
+                urls = self._urls_in(response, self._name)
+                usable = (other for other in nodes if self.rank(other) is not Rank.FAILED)
+                return node.url in urls or not any(other.url in urls for other in usable)
             if all(other.get("zone") != self._name for other in listed["nodes"]) and not self._has_warned:
                 self._has_warned = True
                 logging.getLogger("quoring").warning("%s lists no node in the zone %r", node.url, self._name)
         return False
 
     def note_failure(self, node: Node, nodes: list[Node]) -> None:
-        """Also checks the other fit nodes at once, or a call would wait for each node of a silent zone in turn."""
-        if (known := self._of(node)).rank is Rank.FIT:
-            known.fail()
-            for other in self.fit(nodes):
-                self._of(other).check_at = -math.inf
+        if self._of(node).rank is Rank.FIT:
+            self._fail(node, nodes)
             self._begin_checks(nodes)
+
+    def _fail(self, node: Node, nodes: list[Node]) -> None:
+        """Lets a node rest, and makes the checks of the zone's other nodes due."""
+        self._of(node).fail()
+        for known in map(self._of, self.fit(nodes)):
+            known.rank, known.check_at = Rank.FAILED, -math.inf
 
     def close(self, nodes: list[Node]) -> None:
         for node in nodes:

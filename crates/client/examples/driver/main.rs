@@ -147,6 +147,7 @@ impl Driver {
                 unless_missing(client.get(key).await)?
                     .map(|got| { json!({"value": shown(&got.bytes), "version": got.version.to_string()}) })
             ),
+            "get_stale" => json!(shown(&client.get_stale(key).await?.bytes)),
             "put" => {
                 let condition = command.number("version").map(|version| Condition::VersionIn(vec![version]));
                 let options = PutOptions { condition, ..PutOptions::default() };
