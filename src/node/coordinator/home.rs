@@ -61,7 +61,7 @@ pub(super) fn track_zones(coordinator: &Coordinator, state: &State, now: Instant
     let Some(map) = state.map() else { return };
     let (deposed, silent) = {
         let mut observations = coordinator.observations.lock();
-        (observations.take_deposed(), observations.wholly_silent_zones())
+        (observations.take_deposed(), observations.failures.wholly_silent_zones())
     };
     for (shard, from, to) in deposed {
         // A worker that a shard moves away from hands over to any voter.

@@ -45,7 +45,7 @@ impl Deaths {
         observed: Option<&Observed>,
     ) {
         // Another coordinator has stood in, perhaps while this one was paused. A stand-in corrects no such
-        // event later: it may be cut off from the leader, and the two would contradict each other without end.
+        // event later: it may be cut off from the leader, and the two would contradict each other for ever.
         let takes_over = !std::mem::replace(&mut self.has_begun, true) || observed.is_some();
         if takes_over && node.events.after(self.seen, usize::MAX).0.iter().any(is_down_or_up) {
             self.read_events(node, map);

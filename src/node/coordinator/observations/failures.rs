@@ -17,11 +17,11 @@ use quoring_core::{
 };
 use tokio::time::Instant;
 
-use super::Observations;
+use super::{shards::Shards, workers::Workers};
 use crate::node::peers::failure_detector::RunningTime;
 
 #[derive(Debug, Default)]
-pub(super) struct Failures {
+pub(in crate::node::coordinator) struct Failures {
     /// The running time that measures how long workers have been missed.
     running: RunningTime,
     /// Whether this leader hears less than half of the workers that hold data.
@@ -57,79 +57,92 @@ impl Failures {
     pub(super) fn retain(&mut self, map: &ClusterMap) {
         self.zone_returned.retain(|node, _| map.workers.contains_key(node));
     }
-}
 
-impl Observations {
     /// Advances the time that measures how long workers have been missed, unless this leader is cut off.
-    pub(in crate::node::coordinator) fn tick(&mut self, map: Option<&ClusterMap>, now: Instant) {
-        let lost_quorum = map.is_some_and(|map| self.has_lost_quorum(map, now));
+    pub(super) fn tick(
+        &mut self,
+        map: Option<&ClusterMap>,
+        workers: &Workers,
+        shards: &Shards,
+        now: Instant,
+    ) {
+        let lost_quorum = map.is_some_and(|map| self.has_lost_quorum(map, workers, shards, now));
         if lost_quorum {
-            self.failures.running.skip(now);
+            self.running.skip(now);
         } else {
-            self.failures.running.tick(now);
+            self.running.tick(now);
         }
-        if lost_quorum && !self.failures.lost_quorum {
+        if lost_quorum && !self.lost_quorum {
             tracing::warn!(
                 "heartbeats from fewer than half of the workers with data: replicas are not replaced"
             );
         }
-        if self.failures.lost_quorum && !lost_quorum {
+        if self.lost_quorum && !lost_quorum {
             tracing::info!("heartbeats from half of the workers with data again");
             self.restart_timeouts();
         }
-        self.failures.lost_quorum = lost_quorum;
+        self.lost_quorum = lost_quorum;
         let silent = map.into_iter().flat_map(|map| {
             let inactive_after = Duration::from_millis(map.settings.inactive_after_ms);
-            silent_zones::find(map, |node| self.heartbeat_age(node, now) >= inactive_after)
+            silent_zones::find(map, |node| workers.heartbeat_age(node, now) >= inactive_after)
         });
-        self.failures.silent_zones = silent.map(|(zone, nodes)| (zone.to_owned(), nodes)).collect();
+        self.silent_zones = silent.map(|(zone, nodes)| (zone.to_owned(), nodes)).collect();
     }
 
     /// Returns the zones none of whose workers is heard.
     pub(in crate::node::coordinator) fn wholly_silent_zones(&self) -> Vec<String> {
-        self.failures.silent_zones.keys().cloned().collect()
+        self.silent_zones.keys().cloned().collect()
     }
 
     /// Gives every worker the whole of `replace_after` again.
     pub(in crate::node::coordinator) fn restart_timeouts(&mut self) {
-        self.failures.timeouts_restarted = self.failures.running.total();
+        self.timeouts_restarted = self.running.total();
     }
 
-    fn has_lost_quorum(&mut self, map: &ClusterMap, now: Instant) -> bool {
-        if (self.failures.replica_holders.0, self.failures.replica_holders.1)
-            != (map.epoch, self.shards.changes)
-        {
+    fn has_lost_quorum(
+        &mut self,
+        map: &ClusterMap,
+        workers: &Workers,
+        shards: &Shards,
+        now: Instant,
+    ) -> bool {
+        if (self.replica_holders.0, self.replica_holders.1) != (map.epoch, shards.changes) {
             // A shard that has not begun has no data, and can be replaced without harm.
             let initialized = map.shards.values().filter(|shard| shard.initialized);
-            let voters =
-                |shard: &Shard| self.shards.get(shard.group).map(|report| report.voters.iter().copied());
+            let voters = |shard: &Shard| shards.get(shard.group).map(|report| report.voters.iter().copied());
             let replica_holders = initialized
                 .flat_map(|shard| shard.replicas.iter().copied().chain(voters(shard).into_iter().flatten()))
                 // A removed worker stays a voter until its shards drop it, but it sends no heartbeats. Its
                 // silence says nothing about this leader, and would stop the very repair that drops it.
                 .filter(|node| map.workers.contains_key(node));
-            self.failures.replica_holders = (map.epoch, self.shards.changes, replica_holders.collect());
+            self.replica_holders = (map.epoch, shards.changes, replica_holders.collect());
         }
         let inactive_after = Duration::from_millis(map.settings.inactive_after_ms);
-        let replica_holders = &self.failures.replica_holders.2;
-        let is_heard = |node: &&NodeId| self.heartbeat_age(**node, now) < inactive_after;
+        let replica_holders = &self.replica_holders.2;
+        let is_heard = |node: &&NodeId| workers.heartbeat_age(**node, now) < inactive_after;
         replica_holders.iter().filter(is_heard).count() * 2 < replica_holders.len()
     }
 
     /// Returns how long a worker has been missed, in running time: by this leader, and by most of the
     /// reachable workers that share shards with it. If only two of these report and they disagree, neither is
     /// a majority, and the leader's own observation decides.
-    pub(super) fn suspected_for(&self, node: NodeId, inactive_after: Duration, now: Instant) -> Duration {
-        let heartbeat = self.workers.get(&node).and_then(|last_seen| last_seen.heartbeat.as_ref());
+    pub(super) fn suspected_for(
+        &self,
+        workers: &Workers,
+        node: NodeId,
+        inactive_after: Duration,
+        now: Instant,
+    ) -> Duration {
+        let heartbeat = workers.seen.get(&node).and_then(|last_seen| last_seen.heartbeat.as_ref());
         let last_heard = heartbeat
             .map_or(Duration::ZERO, |heartbeat| heartbeat.received_running)
-            .max(self.failures.timeouts_restarted)
-            .max(self.failures.zone_returned.get(&node).copied().unwrap_or_default());
-        let missed = self.failures.running.total().saturating_sub(last_heard);
+            .max(self.timeouts_restarted)
+            .max(self.zone_returned.get(&node).copied().unwrap_or_default());
+        let missed = self.running.total().saturating_sub(last_heard);
         if missed < inactive_after {
             return missed;
         }
-        let heartbeats = self.workers.values().filter_map(|last_seen| last_seen.heartbeat.as_ref());
+        let heartbeats = workers.seen.values().filter_map(|last_seen| last_seen.heartbeat.as_ref());
         let reachable = heartbeats
             .filter(|heartbeat| now.saturating_duration_since(heartbeat.received_at) < inactive_after);
         let mut told: Vec<u64> =

@@ -5,16 +5,13 @@ mod failures;
 mod shards;
 #[cfg(test)]
 mod tests;
+mod workers;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use quoring_api::{
     command::Timestamp,
-    ids::{Epoch, GroupId, NodeId, WorkerId},
+    ids::{GroupId, NodeId, WorkerId},
 };
 use quoring_core::{
     coordinator::{
@@ -27,20 +24,23 @@ use quoring_core::{
 };
 use tokio::time::Instant;
 
-use self::{failures::Failures, shards::Shards};
+pub(super) use self::workers::WorkerReport;
+use self::{
+    failures::Failures,
+    shards::Shards,
+    workers::{LastHeartbeat, LastSeen, Workers},
+};
 use crate::cluster::rpc::heartbeat::ReplicaReport;
 
 /// Reports received since this node leads the coordinator group.
 #[derive(Debug, Default)]
 pub(super) struct Observations {
-    /// When this node became the leader; `None` while it does not lead.
-    since: Option<Instant>,
-    workers: BTreeMap<NodeId, LastSeen>,
+    workers: Workers,
     pinged: BTreeMap<WorkerId, LastSeen>,
     pub(super) shards: Shards,
     /// When a worker was first active, for the wait before the first shards are created.
     first_worker: Option<Instant>,
-    failures: Failures,
+    pub(super) failures: Failures,
     /// The shards that have another leader since the last round, though the old one had not declined to lead.
     /// Each has its old and its new leader.
     deposed: Vec<(GroupId, NodeId, NodeId)>,
@@ -66,66 +66,22 @@ const ROOM_STEP_BYTES: u64 = 64 << 20;
 /// otherwise send its leaderships back and forth.
 const FULL_DISK_COOLDOWN: Duration = Duration::from_secs(10);
 
-/// When a worker or a ping-only id was last heard.
-#[derive(Debug, Clone)]
-struct LastSeen {
-    /// The last heartbeat or ping. Any client may ping for a worker; that shows the worker as active, and
-    /// proves nothing.
-    seen_at: Instant,
-    at: Timestamp,
-    /// The last heartbeat of the worker's own process.
-    heartbeat: Option<LastHeartbeat>,
-}
-
-#[derive(Debug, Clone)]
-struct LastHeartbeat {
-    received_at: Instant,
-    /// The running time when it was received.
-    received_running: Duration,
-    report: WorkerReport,
-    /// The running time since which every heartbeat has reported a full disk.
-    full_since: Option<Duration>,
-    /// When a heartbeat last reported one.
-    last_full: Option<Instant>,
-}
-
-/// A worker's report about itself, without its shards.
-#[derive(Debug, Clone, Default)]
-pub(super) struct WorkerReport {
-    /// The epoch of the worker's map.
-    pub(super) epoch: Epoch,
-    /// The replicas on the worker.
-    pub(super) replicas: Arc<BTreeSet<GroupId>>,
-    /// Milliseconds by which the worker's clock is ahead of this node's, if measured.
-    pub(super) offset_ms: Option<i64>,
-    /// Whether the worker should lead no shard: its disk is slow, its state is corrupt, or it is about to
-    /// stop.
-    pub(super) unfit_to_lead: bool,
-    /// Whether the worker's state is corrupt or being rebuilt.
-    pub(super) incomplete: bool,
-    /// Free space for more data on the worker's disk, bytes, if reported.
-    pub(super) room_bytes: Option<u64>,
-    /// Milliseconds since the other members of the worker's groups last answered it.
-    pub(super) contacts: BTreeMap<NodeId, u64>,
-}
-
-impl LastSeen {
-    fn report(&self) -> Option<&WorkerReport> {
-        self.heartbeat.as_ref().map(|heartbeat| &heartbeat.report)
-    }
-}
-
 impl Observations {
     /// Starts to observe, unless this node already leads.
     pub(super) fn become_leader(&mut self, now: Instant) {
-        if self.since.is_none() {
-            *self = Self { since: Some(now), ..Self::default() };
+        if self.workers.since.is_none() {
+            *self = Self::default();
+            self.workers.since = Some(now);
         }
     }
 
     /// Forgets everything, as another node leads.
     pub(super) fn become_follower(&mut self) {
         *self = Self::default();
+    }
+
+    pub(super) fn tick(&mut self, map: Option<&ClusterMap>, now: Instant) {
+        self.failures.tick(map, &self.workers, &self.shards, now);
     }
 
     /// Returns the shards whose leaders were deposed since the last call, each with its old and its new
@@ -136,7 +92,7 @@ impl Observations {
 
     /// Returns whether a worker gives up its leaderships by itself, as it does before a planned stop.
     pub(super) fn has_declined(&self, node: NodeId) -> bool {
-        let report = self.workers.get(&node).and_then(LastSeen::report);
+        let report = self.workers.seen.get(&node).and_then(LastSeen::report);
         report.is_some_and(|report| report.unfit_to_lead) || self.worker_clock_skew(node).is_some()
     }
 
@@ -149,8 +105,9 @@ impl Observations {
         now: Instant,
         at: Timestamp,
     ) {
-        let known = self.workers.get(&node).and_then(LastSeen::report).and_then(|report| report.offset_ms);
-        let before = self.workers.get(&node).and_then(|last_seen| last_seen.heartbeat.as_ref());
+        let known =
+            self.workers.seen.get(&node).and_then(LastSeen::report).and_then(|report| report.offset_ms);
+        let before = self.workers.seen.get(&node).and_then(|last_seen| last_seen.heartbeat.as_ref());
         let is_full = report.room_bytes == Some(0);
         let received_running = self.failures.running_time();
         let full_since = is_full.then(|| before.and_then(|it| it.full_since).unwrap_or(received_running));
@@ -159,7 +116,7 @@ impl Observations {
         let report = WorkerReport { offset_ms: report.offset_ms.or(known), unfit_to_lead, ..report };
         let replicas = report.replicas.clone();
         let heartbeat = LastHeartbeat { received_at: now, received_running, report, full_since, last_full };
-        let last = self.workers.insert(node, LastSeen { seen_at: now, at, heartbeat: Some(heartbeat) });
+        let last = self.workers.seen.insert(node, LastSeen { seen_at: now, at, heartbeat: Some(heartbeat) });
         let last = last.as_ref().and_then(LastSeen::report);
         self.shards.changes += u64::from(last.is_none_or(|last| last.replicas != replicas));
         self.first_worker.get_or_insert(now);
@@ -180,7 +137,7 @@ impl Observations {
     pub(super) fn inactive_pingers(&self, state: &State, most: usize, now: Instant) -> Vec<WorkerId> {
         let inactive_after = state.map().map_or(0, |map| map.settings.inactive_after_ms);
         let seen_at =
-            |id| self.pinged.get(id).map(|last_seen| last_seen.seen_at).or(self.since).unwrap_or(now);
+            |id| self.pinged.get(id).map(|last_seen| last_seen.seen_at).or(self.workers.since).unwrap_or(now);
         let pinged = state.pinged().keys().map(|id| (seen_at(id), id));
         let is_silent = |(seen_at, _): &(Instant, &WorkerId)| {
             now.saturating_duration_since(*seen_at) >= Duration::from_millis(inactive_after)
@@ -192,26 +149,26 @@ impl Observations {
 
     /// Records a ping for a worker that has joined. The reports of its own process stay as they are.
     pub(super) fn record_ping_for(&mut self, node: NodeId, now: Instant, at: Timestamp) {
-        let heartbeat = self.workers.remove(&node).and_then(|last_seen| last_seen.heartbeat);
-        self.workers.insert(node, LastSeen { seen_at: now, at, heartbeat });
+        let heartbeat = self.workers.seen.remove(&node).and_then(|last_seen| last_seen.heartbeat);
+        self.workers.seen.insert(node, LastSeen { seen_at: now, at, heartbeat });
     }
 
     /// Returns the difference between the clock of a worker, or of a joining one, and the clocks of the
     /// others, if it is too large.
     pub(super) fn excess_clock_skew(&self, node: Option<NodeId>, offset_ms: i64) -> Option<i64> {
-        let others = self.workers.iter().filter(|(other, _)| Some(**other) != node);
+        let others = self.workers.seen.iter().filter(|(other, _)| Some(**other) != node);
         let others = others.filter_map(|(_, last_seen)| last_seen.report()?.offset_ms);
         clock_skew::excess(offset_ms, clock_skew::median(others.chain([offset_ms])))
     }
 
     /// Returns the clock skew of a worker that has reported its clock, if it is too large.
     pub(super) fn worker_clock_skew(&self, node: NodeId) -> Option<i64> {
-        self.excess_clock_skew(Some(node), self.workers.get(&node)?.report()?.offset_ms?)
+        self.excess_clock_skew(Some(node), self.workers.seen.get(&node)?.report()?.offset_ms?)
     }
 
     /// Forgets workers that are no longer in the map, and ids that are no longer known.
     pub(super) fn retain(&mut self, map: &ClusterMap, pinged: impl Fn(&WorkerId) -> bool) {
-        self.workers.retain(|node, _| map.workers.contains_key(node));
+        self.workers.seen.retain(|node, _| map.workers.contains_key(node));
         self.shards.retain(map);
         self.failures.retain(map);
         self.pinged.retain(|id, _| pinged(id));
@@ -223,20 +180,20 @@ impl Observations {
         let replace_after = Duration::from_millis(map.settings.replace_after_ms);
         let median_clock_offset = self.median_clock_offset();
         let of = |node: &NodeId| {
-            let report = self.workers.get(node).and_then(LastSeen::report);
+            let report = self.workers.seen.get(node).and_then(LastSeen::report);
             let offset = report.and_then(|report| report.offset_ms);
             let is_off =
                 offset.is_some_and(|offset| clock_skew::excess(offset, median_clock_offset).is_some());
             let unfit = is_off || report.is_some_and(|report| report.unfit_to_lead);
-            let is_heard = self.heartbeat_age(*node, now) < inactive_after;
-            let missed = self.suspected_for(*node, inactive_after, now);
+            let is_heard = self.workers.heartbeat_age(*node, now) < inactive_after;
+            let missed = self.failures.suspected_for(&self.workers, *node, inactive_after, now);
             let is_lost = missed >= replace_after || self.stays_full(map, *node);
             let is_given_up = millis(missed) >= silent_zones::patience_ms(map);
             let room = report.and_then(|report| report.room_bytes).map(|bytes| bytes / ROOM_STEP_BYTES);
             (*node, [is_heard, is_lost, is_given_up, unfit], room)
         };
         PlanDigest {
-            since: self.since,
+            since: self.workers.since,
             changes: self.shards.changes,
             workers: map.workers.keys().map(of).collect(),
         }
@@ -244,7 +201,8 @@ impl Observations {
 
     /// Returns whether a worker's disk has been full for `replace_after`.
     pub(super) fn stays_full(&self, map: &ClusterMap, node: NodeId) -> bool {
-        let since = self.workers.get(&node).and_then(|last_seen| last_seen.heartbeat.as_ref()?.full_since);
+        let since =
+            self.workers.seen.get(&node).and_then(|last_seen| last_seen.heartbeat.as_ref()?.full_since);
         since.is_some_and(|since| {
             millis(self.failures.running_time().saturating_sub(since)) >= map.settings.replace_after_ms
         })
@@ -252,22 +210,7 @@ impl Observations {
 
     /// Returns the median offset of the workers' clocks.
     fn median_clock_offset(&self) -> i64 {
-        clock_skew::median(self.workers.values().filter_map(|last_seen| last_seen.report()?.offset_ms))
-    }
-
-    /// Returns the time since the last heartbeat or ping for a worker, or, if there was none, since this node
-    /// leads.
-    fn seen_age(&self, node: NodeId, now: Instant) -> Duration {
-        let since = self.workers.get(&node).map(|last_seen| last_seen.seen_at).or(self.since).unwrap_or(now);
-        now.saturating_duration_since(since)
-    }
-
-    /// Returns the time since the last heartbeat of a worker's own process, or, if there was none, since this
-    /// node leads.
-    fn heartbeat_age(&self, node: NodeId, now: Instant) -> Duration {
-        let heartbeat = self.workers.get(&node).and_then(|last_seen| last_seen.heartbeat.as_ref());
-        let since = heartbeat.map(|heartbeat| heartbeat.received_at).or(self.since).unwrap_or(now);
-        now.saturating_duration_since(since)
+        clock_skew::median(self.workers.seen.values().filter_map(|last_seen| last_seen.report()?.offset_ms))
     }
 
     /// Returns all observations as plain data, for plans and the status.
@@ -282,14 +225,14 @@ impl Observations {
         let inactive_after = Duration::from_millis(map.settings.inactive_after_ms);
         let median_clock_offset = self.median_clock_offset();
         let workers = map.workers.keys().map(|node| {
-            let last_seen = self.workers.get(node);
+            let last_seen = self.workers.seen.get(node);
             let report = last_seen.and_then(LastSeen::report);
-            let in_time = self.heartbeat_age(*node, now) < inactive_after;
+            let in_time = self.workers.heartbeat_age(*node, now) < inactive_after;
             let worker = ObservedWorker {
-                active: self.seen_age(*node, now) < inactive_after,
+                active: self.workers.seen_age(*node, now) < inactive_after,
                 alive: report.is_some() && in_time,
                 unknown: report.is_none() && in_time,
-                silent_for_ms: millis(self.suspected_for(*node, inactive_after, now)),
+                silent_for_ms: millis(self.failures.suspected_for(&self.workers, *node, inactive_after, now)),
                 last_ping: last_seen.map(|last_seen| last_seen.at),
                 clock_off_ms: report
                     .and_then(|report| report.offset_ms)
@@ -303,20 +246,20 @@ impl Observations {
         });
         let pinged = pinged.map(|id| {
             let last_seen = self.pinged.get(&id);
-            let since = last_seen.map(|last_seen| last_seen.seen_at).or(self.since).unwrap_or(now);
+            let since = last_seen.map(|last_seen| last_seen.seen_at).or(self.workers.since).unwrap_or(now);
             let active = now.saturating_duration_since(since) < inactive_after;
             (id, ObservedPinger { active, last_ping: last_seen.map(|last_seen| last_seen.at) })
         });
         let mut shards = self.shards.reports.clone();
         for shard in shards.values_mut() {
             // A leader that fell silent no longer counts as one, and its last report may be long out of date.
-            let silent = |node: &NodeId| self.heartbeat_age(*node, now) >= inactive_after;
+            let silent = |node: &NodeId| self.workers.heartbeat_age(*node, now) >= inactive_after;
             if shard.leader.as_ref().is_some_and(silent) {
                 shard.leader = None;
             }
         }
         let replicas = map.workers.keys().filter_map(|node| {
-            let report = self.workers.get(node)?.report().filter(|report| report.epoch == map.epoch)?;
+            let report = self.workers.seen.get(node)?.report().filter(|report| report.epoch == map.epoch)?;
             Some((*node, report.replicas.clone()))
         });
         Observed {

@@ -1,5 +1,7 @@
 //! Tests of the conclusions drawn from workers' reports and from their silence.
 
+use std::collections::BTreeSet;
+
 use quoring_api::ids::{ClusterId, Position, StoreId};
 use quoring_core::{
     config::Settings,

@@ -35,7 +35,7 @@ pub(super) async fn change(
     }
     if coordinator.with_map(|map| change.settings.ping_interval_ms < map.settings.ping_interval_ms)? {
         // A pause between heartbeats that was normal so far may be longer than the new `replace_after`.
-        coordinator.observations.lock().restart_timeouts();
+        coordinator.observations.lock().failures.restart_timeouts();
     }
     let revision = change.revision;
     let command = WithOptions::new(Command::ChangeSettings(change.into()), options);
