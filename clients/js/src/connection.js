@@ -584,7 +584,8 @@ export class Connection {
 
   /**
    * Reads the answer to `GET /nodes`. A client with TLS sends its token to no node without.
-   * @type {(answer: Answer, zone?: string) => string[]}
+   * @param {Answer} answer
+   * @param {string} [zone] Leaves out the nodes of other zones.
    */
   urlsIn(answer, zone) {
     const scheme = this.seeds.some((url) => url.startsWith("https:")) ? "https" : "http";
