@@ -146,13 +146,13 @@ class Zones(ClientsTest):
 
         def play(client):
             west = client.gateways[0]
-            client("connect", servers=[self.cluster.nodes[0].url])
-            client("put", key=client.own, value="v")
+            client("connect", servers=[self.cluster.nodes[0].url], timeout=60)
+            client("put", key=f"{client.own}k", value="v")
             self.dial(client, zone="west")
             eventually("the west is checked", lambda: self.add(client) == {0} and west.count("GET", "/readyz"))
             west.is_cut_off = True
             eventually("a check has failed", lambda: self.add(client) and west.count("GET", CONNECTED))
-            client("get_stale", key=client.own)
+            client("get_stale", key=f"{client.own}k")
             self.assertEqual([gateway.count("GET", "/kv/") for gateway in client.gateways], [1, 0, 0])
 
         self.each(play)
