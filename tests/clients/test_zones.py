@@ -225,7 +225,7 @@ class Zones(ClientsTest):
         self.begin()
 
         def play(client):
-            self.dial(client, order=(1,), discover=True)
+            self.dial(client, order=(1,), discover=True, lazily=True)
             self.assertIsNone(client("get", key=f"{client.own}absent"))
             self.assertTrue(client.gateways[1].count("GET", "/nodes"))
 

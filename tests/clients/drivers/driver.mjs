@@ -68,12 +68,12 @@ async function takeSteps(tx, steps, run) {
 }
 
 const calls = {
-  async connect({ servers, timeout, token_file: tokenFile, discover, zone, ...rest }) {
+  async connect({ servers, timeout, token_file: tokenFile, discover, lazily, zone, ...rest }) {
     const { straight_to_leaders: straightToLeaders, max_connections: maxConnections } = rest;
     await db?.close();
     [db, observer, server] = [null, null, servers?.[0]];
     db = connect(servers, { timeout: timeout * 1000, tokenFile, discover, straightToLeaders, zone, maxConnections });
-    if (discover) await db.nodes();
+    if (discover && !lazily) await db.nodes();
   },
   skew({ seconds }) {
     Date.now = () => trueNow() + seconds * 1000;

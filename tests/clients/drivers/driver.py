@@ -62,13 +62,13 @@ class Unequal(Exception):
 class Driver:
     db = None
 
-    async def connect(self, **options):
+    async def connect(self, lazily=False, **options):
         if self.db:
             await done(self.db.close())
         self.db, self.observer = None, None
         self.db = (quoring.Client if IS_BLOCKING else quoring.AsyncClient)(**options)
         self.servers = options.get("servers")
-        if options.get("discover"):
+        if options.get("discover") and not lazily:
             await done(self.db.nodes())
 
     async def skew(self, seconds):
