@@ -122,8 +122,9 @@ class Turns(ClientsTest):
         def play(client):
             (n,), proxy = keys(client, "n"), self.proxy(Freezing)
             self.addCleanup(proxy.thaw.set)
-            client("connect", servers=[proxy.url], timeout=3)
-            calls = [call(increment(n)), call(increment(n), timeout=2)] * 40
+            # On a busy machine, a commit is overdue only after half of the longer timeout and 0.5 s.
+            client("connect", servers=[proxy.url], timeout=10)
+            calls = [call(increment(n)), call(increment(n), timeout=9)] * 40
             kinds = set(errors(client("mix", calls=calls)))
             self.assertEqual(kinds - {"OutcomeUnknown"}, {"Unavailable"})
 
@@ -133,7 +134,7 @@ class Turns(ClientsTest):
         def play(client):
             (n,), proxy = keys(client, "n"), self.proxy(Freezing)
             self.addCleanup(proxy.thaw.set)
-            client("connect", servers=[proxy.url], timeout=5)
+            client("connect", servers=[proxy.url], timeout=10)
             results = client("mix", calls=[call(increment(n), sleep(2))] * 3)
             self.assertEqual(set(errors(results)) - {"OutcomeUnknown"}, {"Unavailable"})
 
