@@ -3,6 +3,7 @@
 import itertools
 import json
 import signal
+import socket
 
 from harness import ClientsTest
 from nodes import Cluster, eventually
@@ -166,7 +167,20 @@ class Zones(ClientsTest):
                 gateway.advertised = {f"127.0.0.1:{other.port}": other.url for other in client.gateways}
             client("connect", servers=[balancer.url, client.gateways[0].url], timeout=60, zone="west")
             eventually("the calls go to the listed node", lambda: self.add(client) == {0})
-            self.assertEqual(balancer.count("GET", "/readyz"), 0)
+
+        self.each(play)
+
+    def test_a_tunnel_is_used_while_no_listed_node_of_the_zone_answers(self):
+        self.begin()
+
+        def play(client):
+            silent = self.enterContext(socket.create_server(("127.0.0.1", 0)))
+            listed = f"http://127.0.0.1:{silent.getsockname()[1]}"
+            for gateway in client.gateways:
+                gateway.advertised = {f"127.0.0.1:{other.port}": other.url for other in client.gateways}
+                gateway.advertised[f"127.0.0.1:{client.gateways[0].port}"] = listed
+            client("connect", servers=[client.gateways[1].url, client.gateways[0].url, listed], timeout=60, zone="west")
+            eventually("the calls go through the tunnel", lambda: self.add(client) == {0})
 
         self.each(play)
 

@@ -179,7 +179,7 @@ export class Connection {
       /** @param {Node} node */
       const list = async (node) => {
         const answer = await ask(node, "/nodes");
-        return { nodes: [], ...jsonOf(answer), urls: this.urlsIn(answer, zone) };
+        return { nodes: [], ...jsonOf(answer), urls: this.urlsIn(answer) };
       };
       this.zone = new Zone(zone, { list, ask }, (message) => this.warn(message));
     }
@@ -584,14 +584,12 @@ export class Connection {
 
   /**
    * Reads the answer to `GET /nodes`. A client with TLS sends its token to no node without.
-   * @param {Answer} answer
-   * @param {string} [zone] Leaves out the nodes of other zones.
+   * @type {(answer: Answer) => string[]}
    */
-  urlsIn(answer, zone) {
+  urlsIn(answer) {
     const scheme = this.seeds.some((url) => url.startsWith("https:")) ? "https" : "http";
-    /** @type {{ addr: string, url?: string, zone?: string }[]} */
-    const listed = jsonOf(answer).nodes;
-    const nodes = listed.filter((node) => zone === undefined || node.zone === zone);
+    /** @type {{ addr: string, url?: string }[]} */
+    const nodes = jsonOf(answer).nodes;
     return nodes.map(({ addr, url }) => parseUrl(url ?? `${scheme}://${addr}`)).filter((url) => url.startsWith(scheme));
   }
 }

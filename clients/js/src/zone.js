@@ -10,7 +10,7 @@
 import { Notifier, now } from "./time.js";
 
 /** @typedef {import("./nodes.js").Node} Node */
-/** @typedef {{ zone?: string, nodes: { zone?: string }[], urls: string[] }} Listed The URLs are those of the zone. */
+/** @typedef {{ zone?: string, nodes: { zone?: string }[], urls: string[] }} Listed An older node names no zones. */
 /** @typedef {{ list(node: Node): Promise<Listed>, ask(node: Node, path: string): Promise<unknown> }} Questions */
 
 /** How long the client waits for each answer of a check. */
@@ -26,6 +26,8 @@ const [FIT, OTHER, FAILED] = [0, 1, 2];
 class Known {
   rank = OTHER;
   isInZone = false;
+  /** Whether the cluster lists this address. Any other may be a load balancer, whose next request goes elsewhere. */
+  isListed = false;
   /** Whether the node has named its zone in its last check. */
   answers = false;
   isChecked = false;
@@ -77,7 +79,9 @@ export class Zone {
 
   /** @param {Node[]} nodes */
   fit(nodes) {
-    return nodes.filter((node) => this.rank(node) === FIT);
+    const fit = nodes.filter((node) => this.rank(node) === FIT);
+    const listed = fit.filter((node) => this.#of(node).isListed);
+    return listed.length ? listed : fit;
   }
 
   /**
@@ -91,7 +95,9 @@ export class Zone {
 
   /** @type {(node: Node, nodes: Node[]) => boolean} Whether a stream from this node is to move into the zone. */
   callsBack(node, nodes) {
-    return !this.#of(node).isInZone && this.fit(nodes).length > 0;
+    const [best] = this.fit(nodes);
+    const { isInZone, isListed } = this.#of(node);
+    return best !== undefined && (!isInZone || (!isListed && this.#of(best).isListed));
   }
 
   /**
@@ -121,20 +127,18 @@ export class Zone {
       const known = this.#of(node);
       if (known.checkAt > at || node.foreignUntil > at) continue;
       known.checkAt = at + 2 * CHECK_MS;
-      this.#check(node, nodes);
+      this.#check(node, known);
     }
   }
 
-  /** @type {(node: Node, nodes: Node[]) => Promise<void>} It never throws. */
-  async #check(node, nodes) {
-    const known = this.#of(node);
+  /** @type {(node: Node, known: Known) => Promise<void>} It never throws. */
+  async #check(node, known) {
     let listed;
     try {
       listed = await this.#questions.list(node);
-      const { zone, urls } = listed;
-      // An unlisted address may be a load balancer, whose next request goes to another zone.
-      const isOutdone = nodes.some((other) => this.rank(other) !== FAILED && urls.includes(other.url));
-      [known.isInZone, known.answers] = [zone === this.#name && (urls.includes(node.url) || !isOutdone), true];
+      known.isInZone = listed.zone === this.#name;
+      known.isListed = listed.urls.includes(node.url);
+      known.answers = true;
       if (known.isInZone) {
         // A node that is cut off from the leaders still lists the nodes, and may even be ready.
         await this.#questions.ask(node, known.rank === FAILED ? "/readyz?check=connected" : "/readyz");
@@ -162,6 +166,8 @@ export class Zone {
   /** @type {(node: Node, nodes: Node[]) => void} Lets a node rest, and makes the checks of the other ones due. */
   #fail(node, nodes) {
     this.#of(node).fail();
-    for (const other of this.fit(nodes)) Object.assign(this.#of(other), { rank: FAILED, checkAt: -Infinity });
+    for (const known of nodes.map((other) => this.#of(other))) {
+      if (known.rank === FIT) [known.rank, known.checkAt] = [FAILED, -Infinity];
+    }
   }
 }

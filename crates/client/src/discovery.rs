@@ -41,12 +41,12 @@ impl Client {
         let Listed { nodes, cluster } = self.parse(&response, Outcome::None)?;
         let id = cluster.filter(|_| is_given).map(HeaderValue::try_from).transpose();
         let id = id.map_err(|error| Error::unexpected_response(self.server(), error, Outcome::None))?;
-        Ok((self.servers_of(nodes.iter()), id))
+        Ok((self.servers_of(&nodes), id))
     }
 
-    pub(super) fn servers_of<'n>(&self, nodes: impl Iterator<Item = &'n ListedNode>) -> Vec<Server> {
+    pub(super) fn servers_of(&self, nodes: &[ListedNode]) -> Vec<Server> {
         let is_secure = self.servers().iter().any(Server::is_secure);
-        let servers = nodes.filter_map(|node| server_of(node, is_secure));
+        let servers = nodes.iter().filter_map(|node| server_of(node, is_secure));
         servers.filter(|server| server.is_secure() || !is_secure).collect()
     }
 

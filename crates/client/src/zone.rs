@@ -56,6 +56,9 @@ pub(super) struct Zone {
 struct Known {
     rank: Rank,
     is_in_zone: bool,
+    /// Whether the cluster lists this address. Any other may be a load balancer, whose next request goes
+    /// elsewhere.
+    is_listed: bool,
     /// Whether the server has named its zone in its last check.
     answers: bool,
     is_checked: bool,
@@ -85,6 +88,7 @@ impl Zone {
         let known = Known {
             rank: Rank::Other,
             is_in_zone: false,
+            is_listed: false,
             answers: false,
             is_checked: false,
             check_at: None,
@@ -109,10 +113,11 @@ impl Zone {
         self.known()[server].rank
     }
 
-    /// Returns this server if it is fit, or else the next one that is.
+    /// Returns this server if it is fit, or else the next one that is. Listed servers take precedence.
     pub(super) fn fit_from(&self, first: usize) -> Option<usize> {
         let known = self.known();
-        (first..known.len()).chain(0..first).find(|&server| known[server].rank == Rank::Fit)
+        let fit = (first..known.len()).chain(0..first).filter(|&server| known[server].rank == Rank::Fit);
+        fit.min_by_key(|&server| !known[server].is_listed)
     }
 
     /// Returns a server of the zone that answers, while none is fit. Stale reads need no other zone.
@@ -123,8 +128,9 @@ impl Zone {
 
     /// Returns whether a stream from this server is to move into the zone.
     pub(super) fn calls_back(&self, server: usize) -> bool {
-        let is_in_zone = self.known()[server].is_in_zone;
-        !is_in_zone && self.fit_from(server).is_some()
+        let Some(best) = self.fit_from(server) else { return false };
+        let known = self.known();
+        !known[server].is_in_zone || (!known[server].is_listed && known[best].is_listed)
     }
 
     /// Returns the servers that the caller is to check now.
@@ -140,11 +146,16 @@ impl Zone {
         due
     }
 
-    /// Records whether a server calls the zone its own. `None` means that it has not answered.
-    pub(super) fn note_membership(&self, server: usize, is_in_zone: Option<bool>) {
+    /// Records whether a server calls the zone its own, and whether it lists its address.
+    pub(super) fn note_membership(&self, server: usize, is_in_zone: bool, is_listed: bool) {
         let known = &mut self.known()[server];
-        known.answers = is_in_zone.is_some();
-        known.is_in_zone = is_in_zone.unwrap_or(known.is_in_zone);
+        known.is_in_zone = is_in_zone;
+        known.is_listed = is_listed;
+        known.answers = true;
+    }
+
+    pub(super) fn note_silence(&self, server: usize) {
+        self.known()[server].answers = false;
     }
 
     /// Records the end of a check.

@@ -65,18 +65,13 @@ impl Client {
 
     async fn check_zone(&self, server: usize, zone: &Zone) -> Result<(), Error> {
         let answer = self.ask_in_check(server, "/nodes").await;
-        let answer = answer.inspect_err(|_| zone.note_membership(server, None))?;
+        let answer = answer.inspect_err(|_| zone.note_silence(server))?;
         // An older node names no zones.
         let listed: NodeList = self.parse(&answer, Outcome::None)?;
         let is_named = |other: &Option<String>| other.as_ref() == Some(&zone.name);
-        let of_zone = self.servers_of(listed.nodes.iter().filter(|node| is_named(&node.zone)));
-        let is_listed = |index: usize| of_zone.contains(&self.servers()[index]);
-        // An unlisted address may be a load balancer, whose next request goes to another zone.
-        let is_outdone =
-            (0..self.servers().len()).any(|other| zone.rank(other) != Rank::Failed && is_listed(other));
-        let is_in_zone = is_named(&listed.zone) && (is_listed(server) || !is_outdone);
-        zone.note_membership(server, Some(is_in_zone));
-        if is_in_zone {
+        let is_listed = self.servers_of(&listed.nodes).contains(&self.servers()[server]);
+        zone.note_membership(server, is_named(&listed.zone), is_listed);
+        if is_named(&listed.zone) {
             // A node that is cut off from the leaders still lists the nodes, and may even be ready.
             let path = if zone.rank(server) == Rank::Failed { "/readyz?check=connected" } else { "/readyz" };
             self.ask_in_check(server, path).await?;

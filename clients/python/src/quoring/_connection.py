@@ -44,7 +44,7 @@ from ._process import pass_on_interruption, process
 from ._runtime import CONNECT_SECONDS, Home, NoAnswer, Response, Runtime, clock
 from ._slots import SLOT_HEADER, Slot, Slots
 from ._turns import Lines
-from ._zone import CHECK_SECONDS, Rank, Zone
+from ._zone import CHECK_SECONDS, Zone
 from .errors import ForeignAnswer, OutcomeUnknown, QuoringError, Unavailable
 
 log = logging.getLogger("quoring")
@@ -490,8 +490,8 @@ class Connection:
         node = self.current
         if node.silent_at > node.heard_at:
             self.current = node = min(self.nodes, key=lambda other: (other.foreign_until > clock(), other.silent_at))
-        if self.zone and self.zone.rank(node) is not Rank.FIT:
-            self.current = node = next(iter(self.zone.fit(self.nodes)), node)
+        if self.zone and (fit := self.zone.fit(self.nodes)) and node not in fit:
+            self.current = node = fit[0]
         return node
 
     async def call(self, request: Request, timeout: float | None = None, patience: float | None = None) -> Response:
@@ -578,14 +578,13 @@ class Connection:
         for removed in set(before) - set(self.nodes):
             await removed.close()
 
-    def urls_in(self, response: Response, zone: str | None = None) -> list[str]:
+    def urls_in(self, response: Response) -> list[str]:
         """Reads the answer to `GET /nodes`. A client with TLS sends its token to no node without."""
         scheme = "https" if self._tls else "http"
         urls = []
         for node in parse(response)["nodes"]:
             with contextlib.suppress(ValueError):
-                if zone in (None, node.get("zone")):
-                    urls.append(parse_url(node.get("url") or f"{scheme}://{node['addr']}"))
+                urls.append(parse_url(node.get("url") or f"{scheme}://{node['addr']}"))
         return [url for url in urls if url.startswith(scheme)]
 
 

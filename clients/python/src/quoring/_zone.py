@@ -34,7 +34,7 @@ FIRST_WAIT_SECONDS = 0.5
 """How long the first calls wait for a fit node. A mirror would otherwise fetch its snapshot from another zone."""
 
 Ask = Callable[[Node, str], Awaitable[Response]]
-UrlsIn = Callable[[Response, str], list[str]]
+UrlsIn = Callable[[Response], list[str]]
 
 
 class Rank(enum.IntEnum):
@@ -48,6 +48,8 @@ class Rank(enum.IntEnum):
 class _Known:
     rank: Rank = Rank.OTHER
     is_in_zone: bool = False
+    is_listed: bool = False
+    """Whether the cluster lists this address. Any other may be a load balancer, whose next request goes elsewhere."""
     answers: bool = False
     """Whether the node has named its zone in its last check."""
     is_checked: bool = False
@@ -79,7 +81,8 @@ class Zone:
         return Rank.FAILED if node.silent_at > node.heard_at else self._of(node).rank
 
     def fit(self, nodes: list[Node]) -> list[Node]:
-        return [node for node in nodes if self.rank(node) is Rank.FIT]
+        fit = [node for node in nodes if self.rank(node) is Rank.FIT]
+        return [node for node in fit if self._of(node).is_listed] or fit
 
     def for_stale_read(self, nodes: list[Node]) -> Node | None:
         """Returns a node of the zone that answers, while none is fit. Stale reads need no other zone."""
@@ -88,7 +91,8 @@ class Zone:
 
     def calls_back(self, node: Node, nodes: list[Node]) -> bool:
         """Returns whether a stream from this node is to move into the zone."""
-        return not self._of(node).is_in_zone and bool(self.fit(nodes))
+        fit = self.fit(nodes)
+        return bool(fit) and (not self._of(node).is_in_zone or self._of(node).is_listed < self._of(fit[0]).is_listed)
 
     async def follow(self, nodes: list[Node], timeout: float) -> None:
         """Begins the checks that are due. Only the first calls wait, each for a small part of its timeout at most."""
@@ -115,15 +119,15 @@ class Zone:
             known = self._of(node)
             if known.check_at <= now and node.foreign_until <= now:
                 known.check_at = now + 2 * CHECK_SECONDS
-                check = functools.partial(self._check, node, nodes)
+                check = functools.partial(self._check, node, known)
                 known.cancel = self._runtime.spawn(f"zone of {node.url}", check)
         return True
 
-    async def _check(self, node: Node, nodes: list[Node]) -> None:
-        known, listed = self._of(node), None
+    async def _check(self, node: Node, known: _Known) -> None:
+        listed = None
         try:
             listed = await self._ask(node, "/nodes")
-            known.is_in_zone, known.answers = self._is_named_in(node, nodes, listed), True
+            known.is_in_zone, known.answers = self._is_named_in(node, listed), True
             if known.is_in_zone:
                 # A node that is cut off from the leaders still lists the nodes, and may even be ready.
                 await self._ask(node, "/readyz?check=connected" if known.rank is Rank.FAILED else "/readyz")
@@ -137,15 +141,13 @@ class Zone:
         known.is_checked = True
         self._checked.notify()
 
-    def _is_named_in(self, node: Node, nodes: list[Node], response: Response) -> bool:
+    def _is_named_in(self, node: Node, response: Response) -> bool:
         """Returns whether a node calls the zone its own. An older node names no zones."""
         with contextlib.suppress(ValueError, LookupError, TypeError, AttributeError, RecursionError):
             listed = json.loads(response.body)
             if listed.get("zone") == self._name:
-                # An unlisted address may be a load balancer, whose next request goes to another zone.
-                urls = self._urls_in(response, self._name)
-                usable = (other for other in nodes if self.rank(other) is not Rank.FAILED)
-                return node.url in urls or not any(other.url in urls for other in usable)
+                self._of(node).is_listed = node.url in self._urls_in(response)
+                return True
             if all(other.get("zone") != self._name for other in listed["nodes"]) and not self._has_warned:
                 self._has_warned = True
                 logging.getLogger("quoring").warning("%s lists no node in the zone %r", node.url, self._name)
@@ -159,8 +161,9 @@ class Zone:
     def _fail(self, node: Node, nodes: list[Node]) -> None:
         """Lets a node rest, and makes the checks of the zone's other nodes due."""
         self._of(node).fail()
-        for known in map(self._of, self.fit(nodes)):
-            known.rank, known.check_at = Rank.FAILED, -math.inf
+        for known in map(self._of, nodes):
+            if known.rank is Rank.FIT:
+                known.rank, known.check_at = Rank.FAILED, -math.inf
 
     def close(self, nodes: list[Node]) -> None:
         for node in nodes:
