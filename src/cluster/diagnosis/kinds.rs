@@ -64,9 +64,9 @@ kinds! {
     COORDINATORS_AT_RISK = "coordinators-at-risk" Warning 0;
     SHARDS_AT_RISK = "shards-at-risk" Warning 0;
     SHARDS_UNDER_REPLICATED = "shards-under-replicated" Warning 0;
+    ZONES_ALIKE = "zones-alike" Warning 0;
     HOME_UNKNOWN = "home-unknown" Warning 0;
     ZONE_AT_RISK = "zone-at-risk" Warning 0;
-    ZONES_ALIKE = "zones-alike" Warning 0;
     BACKUP_FAILED = "backup-failed" Warning 0;
     BACKUP_OVERDUE = "backup-overdue" Warning 0;
     BACKUPS_LOST = "backups-lost" Warning 0;
