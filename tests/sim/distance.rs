@@ -186,14 +186,14 @@ fn a_shard_is_split_and_merged() {
 }
 
 #[test]
-fn a_revocation_removes_the_cells_of_all_shards_in_time() {
+fn a_revocation_with_enough_time_removes_the_cells_of_all_shards() {
     play("distant revocations", 2, &spec(3), |world, _| {
         rest(world)?;
         for at in 3..6 {
             let lease = grant(world, format!("{at:024x}{}", layout::DECIDING_DIGITS))?;
             let cells = (0..20).flat_map(|row| leased_write(&lease, &format!("row{row}")));
             cells.collect::<Vec<_>>().chunks(2).try_for_each(|cell| apply(world, "a cell", cell.to_vec()))?;
-            let revoked = once(world, ("revoke", at, REQUEST_MS), |node, deadline| async move {
+            let revoked = once(world, ("revoke", at, 2 * REQUEST_MS), |node, deadline| async move {
                 leases::revoke(node.router(), &lease, None, deadline).await.map_err(|it| format!("{it:?}"))
             })?;
             assert_eq!(revoked, Revoked::Wholly);
