@@ -59,6 +59,11 @@ def summarise(report: str) -> bool:
 
     passed = sum(map(len, kinds["passed"].values()))
     print(f"\nTests: {passed} passed, {len(kinds['failed'])} failed, {len(not_run)} skipped")
+    # .ci/run repeats these names last, because many readers of its log see only the end.
+    if failures := os.environ.get("QUORING_FAILURES"):
+        steps = [name for name, details in kinds["step"].items() if details[0].startswith("FAILED")]
+        with Path(failures).open("a") as file:
+            file.writelines(f"FAILED: {name}\n" for name in [*steps, *kinds["failed"]])
     print("The run has passed." if has_passed else "The run has FAILED.")
     return has_passed
 
