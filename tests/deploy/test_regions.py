@@ -10,6 +10,7 @@ import re
 import sys
 import tempfile
 import unittest
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -88,13 +89,13 @@ class Regions(unittest.TestCase):
         self.follow(heading)
         follow(self.shell, "production.md", heading="4. Require access tokens")
 
-    def cluster(self, host: str) -> dict[str, Any]:
+    def get(self, host: str, path: str) -> dict[str, Any]:
         credentials = '--cacert "$QUORING_CA" --oauth2-bearer "$QUORING_TOKEN"'
-        return json.loads(self.shell(f"curl -fsS --max-time 10 {credentials} https://{host}:8080/cluster"))
+        return json.loads(self.shell(f"curl -fsS --max-time 10 {credentials} https://{host}:8080{path}"))
 
     def check_layout(self, host: str, replicas: list[str], home: str) -> dict[str, Any]:
         """Checks the zones of each shard's voters and of its leader, and returns the cluster."""
-        cluster = self.cluster(host)
+        cluster = self.get(host, "/cluster")
         zones = {worker["id"]: worker["zone"] for worker in cluster["workers"]}
         for shard in cluster["shards"]:
             self.assertCountEqual([zones[voter] for voter in shard["voters"] or []], replicas, shard)
@@ -143,11 +144,19 @@ class Regions(unittest.TestCase):
             zones = json.loads(self.shell(f"token={token} url=https://10.0.2.1:8080; {script}"))["zones"]
             return [zone["name"] for zone in zones if zone["survives_loss"]]
 
+        def check_deaths_have_settled() -> None:
+            """The two sides of the cut must not take back each other's events for as long as it lasts."""
+            events = self.get("10.0.3.1", "/cluster/events")["events"]
+            times = [datetime.fromisoformat(event["time"]) for event in events if event["kind"] in ("down", "up")]
+            now = datetime.now(UTC)
+            self.assertGreater(now - max(times, default=now), timedelta(seconds=15), events)
+
         eventually(lambda: self.assertEqual(failing_checks(), []))
         with self.network.cut([("east", "west"), ("west", "east")]):
             eventually(lambda: self.assertIn("connected", failing_checks()))
             eventually(lambda: self.assertEqual(survived(), ["west"]))
             self.shell("quoring health --check connected --wait 1m --server https://10.0.3.1:8080")
+            eventually(check_deaths_have_settled)
         eventually(lambda: self.assertEqual(failing_checks(), []))
 
     def test_two_sites_survive_a_cut_link_and_recover_from_the_loss_of_the_home(self) -> None:
