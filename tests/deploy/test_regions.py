@@ -141,7 +141,7 @@ class Regions(unittest.TestCase):
         def survived() -> list[str]:
             script = 'curl -fsS --cacert "$QUORING_CA" --oauth2-bearer "$(cat $token)" $url/cluster/diagnosis'
             token = "machines/10.0.2.1/var/lib/quoring/node/local.token"
-            zones = json.loads(self.shell(f"token={token} url=https://10.0.2.1:8080; {script}"))["zones"]
+            zones = json.loads(self.shell(f"token={token} url=https://10.0.2.1:8080; {script}", "west"))["zones"]
             return [zone["name"] for zone in zones if zone["survives_loss"]]
 
         def check_deaths_have_settled() -> None:
