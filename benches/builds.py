@@ -43,7 +43,9 @@ def name_home(binary: Path, port: int) -> None:
 def load(sender: Path, ports: list[int], *words: str) -> None:
     servers = ",".join(f"http://127.0.0.1:{port}" for port in ports)
     command = [str(sender.resolve()), "bench", *words, f"--server={servers}", "--connections=64"]
-    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+    # An older binary would read the clone's cluster.toml, and refuse the keys that it does not know.
+    with tempfile.TemporaryDirectory() as directory:
+        subprocess.run(command, check=True, stdout=subprocess.DEVNULL, cwd=directory)
 
 
 def turn(sender: Path, ports: list[int], pids: list[int], request: str, millis: int) -> tuple[float, float]:
