@@ -118,7 +118,8 @@ impl Contender {
         let id = format!("{:016x}", self.rng.random::<u64>());
         let mut spec = SessionSpec::default();
         (spec.lock_delay_ns, spec.deletes) = (self.rng.random_range(0..2) * 200_000_000, self.rng.random());
-        spec.ttl_ms = TTL_MS;
+        // A session lives for twice its TTL.
+        spec.ttl_ms = caller.ttl_ms(2 * TTL_MS) / 2;
         self.renew(caller, Change::Create(id.clone(), spec.into())).await?;
         let token = self.acquire(caller, &id).await?;
         self.read(caller, 0).await?;

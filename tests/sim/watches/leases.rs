@@ -31,7 +31,7 @@ pub(super) async fn grant(caller: &Caller, rng: &mut StdRng) -> Result<LeaseId, 
     let number = rng.random::<u64>();
     // The leases from before a raise of the cluster version stay in use.
     let id = format!("{number:024x}{}", if number % 3 == 0 { "" } else { layout::DECIDING_DIGITS });
-    let value = Value { bytes: Bytes::new(), content_type: None, ttl_ms: Some(TTL_MS) };
+    let value = Value { bytes: Bytes::new(), content_type: None, ttl_ms: Some(caller.ttl_ms(TTL_MS)) };
     let life = op(LEASE_TABLE, Action::Put { column: LIFE.into(), value });
     let writes = vec![Write { row: layout::lease_row(&id), ops: vec![life] }];
     caller.call(|router, deadline| async move { transact(&router, writes, None, deadline).await }).await?;
@@ -41,8 +41,9 @@ pub(super) async fn grant(caller: &Caller, rng: &mut StdRng) -> Result<LeaseId, 
 /// Renews a lease. Returns false if it has ended.
 pub(super) async fn renew(caller: &Caller, lease: &LeaseId) -> Result<bool, Error> {
     let lease = lease.clone();
-    let renewal = caller.call(|router, deadline| async move {
-        leases::renew(&router, (&lease, TTL_MS), None, deadline).await.map_err(failure)
+    let ttl_ms = caller.ttl_ms(TTL_MS);
+    let renewal = caller.call(move |router, deadline| async move {
+        leases::renew(&router, (&lease, ttl_ms), None, deadline).await.map_err(failure)
     });
     renewal.await
 }

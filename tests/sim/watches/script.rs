@@ -31,6 +31,9 @@ const GRACE_MS: u64 = 1_000;
 /// Interval between two attempts of [`Caller::insist`], ms.
 const RETRY_MS: u64 = 100;
 
+/// More round trips than it takes to get a lease and its lock, and to update a value.
+const ROUND_TRIPS_OF_A_TURN: u64 = 20;
+
 /// A request that waits for its node.
 type Request = Box<dyn FnOnce(&World, NodeIndex)>;
 
@@ -38,6 +41,9 @@ type Request = Box<dyn FnOnce(&World, NodeIndex)>;
 #[derive(Default)]
 pub(super) struct Caller {
     now: Cell<u64>,
+    /// For how many ms the script has run. It stands still for as long as another load finishes.
+    running_ms: Cell<u64>,
+    longest_round_trip_ms: Cell<u64>,
     /// While this is set, no client begins a turn.
     pub(super) is_paused: Cell<bool>,
     /// Once this is set, all faults have ended, and the clients take no further turns.
@@ -50,6 +56,13 @@ pub(super) struct Caller {
 impl Caller {
     pub(super) fn now(&self) -> u64 {
         self.now.get()
+    }
+
+    /// Returns the TTL to ask for. During the faults, a lease may end at any step of a turn. At the end, a
+    /// turn must pass, so its lease must outlast the round trips between regions.
+    pub(super) fn ttl_ms(&self, usual_ms: u64) -> u64 {
+        let round_trips = if self.is_ending.get() { ROUND_TRIPS_OF_A_TURN } else { 0 };
+        usual_ms + round_trips * self.longest_round_trip_ms.get()
     }
 
     /// Returns the moment of an answer that has just arrived.
@@ -117,11 +130,11 @@ impl Caller {
         what: &str,
         mut attempt: impl AsyncFnMut() -> Result<T, Error>,
     ) -> Result<T, Failure> {
-        let deadline = self.now() + run::ANSWER_MS;
+        let deadline = self.running_ms.get() + run::ANSWER_MS;
         loop {
             match attempt().await {
                 Ok(done) => return Ok(done),
-                Err(why) if self.now() >= deadline => {
+                Err(why) if self.running_ms.get() >= deadline => {
                     return Err(Failure::TimedOut(format!("{what}: {why}")));
                 }
                 Err(_) => {}
@@ -164,7 +177,10 @@ impl<T> Script<T> {
         if self.outcome.is_some() {
             return Ok(());
         }
-        self.caller.now.set(world.now);
+        self.caller.longest_round_trip_ms.set(world.spec.longest_round_trip_ms());
+        if self.caller.now.replace(world.now) < world.now {
+            self.caller.running_ms.set(self.caller.running_ms.get() + 1);
+        }
         let polled = self.future.poll_unpin(&mut Context::from_waker(Waker::noop()));
         if let Some(error) = self.caller.wrong.take() {
             return Err(violation(format!("at {} ms, a client is answered {error:?}", world.now)));
