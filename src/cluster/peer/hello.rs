@@ -125,7 +125,13 @@ impl Hello {
         if let (Some(node), Some(known)) = (self.from.node, known)
             && known != self.from.store
         {
-            return Some(format!("node {node} is known with another store: the caller lost its directory"));
+            // A founder knows its members before it knows its cluster. A cluster gives a number to one store.
+            return Some(match (self.from.cluster, me.cluster) {
+                (Some(theirs), None) => {
+                    format!("the caller {OTHER_CLUSTER} {theirs}, and this node founds another")
+                }
+                _ => format!("node {node} is known with another store: the caller lost its directory"),
+            });
         }
         None
     }
@@ -282,6 +288,8 @@ mod tests {
             ConnectFailure::of(&error) == Some(ConnectFailure::OtherNode)
         };
         assert!(is_another(hello(&identity(Some(2), Some(6), 60), meant), &me));
+        let founder = Identity { cluster: None, ..me.clone() };
+        assert!(is_another(hello(&caller, None), &founder));
         for (node, callee) in [(4, &me), (5, &me), (5, &young)] {
             assert!(is_another(hello(&caller, Some((NodeId(node), wiped))), callee));
         }
