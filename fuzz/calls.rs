@@ -18,6 +18,7 @@ static ALL: LazyLock<Vec<Parser>> = LazyLock::new(|| {
         backup::PARSERS,
         coordinator::PARSERS,
         load::PARSERS,
+        deltas::PARSERS,
         merge::PARSERS,
         monitoring::PARSERS,
         names::PARSERS,

@@ -7,6 +7,7 @@ use quoring_api::{
     bodies::{
         backups::ScheduleStatus,
         diagnosis::{Diagnosis, Finding, ZoneState},
+        standby::{StandbyState, StandbyStatus},
     },
     ids::WorkerId,
     text::printable,
@@ -163,8 +164,28 @@ pub(super) fn zones(Diagnosis { nodes, zones: all, .. }: &Diagnosis) -> Result<(
     }
 }
 
+/// Prints the lag of a standby, or else the last good backup.
+pub(super) fn backups_or_standby(
+    schedule: Option<&ScheduleStatus>,
+    standby: Option<&StandbyStatus>,
+) -> Result<(), Failure> {
+    let Some(standby) = standby.filter(|standby| standby.state != StandbyState::Promoted) else {
+        return schedule.map_or(Ok(()), last_backup);
+    };
+    let lag = words::duration(Duration::from_secs(standby.lag_seconds.unwrap_or(0)));
+    let reach = standby
+        .moment
+        .as_ref()
+        .map_or("it is loading a backup".to_owned(), |at| format!("it has the data as of {at}"));
+    print_line(&format!(
+        "\nstandby of {}: lag {lag}; {}",
+        printable::line(&standby.from),
+        printable::line(&reach)
+    ))
+}
+
 /// Prints the age of the last good backup, and the schedule.
-pub(super) fn last_backup(status: &ScheduleStatus) -> Result<(), Failure> {
+fn last_backup(status: &ScheduleStatus) -> Result<(), Failure> {
     let last = match status.last_good.as_ref().zip(status.last_good_age_seconds) {
         Some((job, age)) => format!("{} ago, to {}", words::duration(Duration::from_secs(age)), job.to),
         None => "none".to_owned(),

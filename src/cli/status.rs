@@ -9,7 +9,7 @@ use std::{
 use clap::Args;
 use futures_util::{
     StreamExt as _,
-    future::{join, join3},
+    future::{join3, join4},
     stream,
 };
 use hyper::StatusCode;
@@ -17,6 +17,7 @@ use quoring_api::{
     bodies::{
         backups::ScheduleStatus,
         diagnosis::{Diagnosis, Finding, NodeState, Severity, Zones},
+        standby::StandbyStatus,
     },
     secret::LOCAL_TOKEN_FILE,
     text::printable,
@@ -80,6 +81,8 @@ struct Document<'a, T> {
     zones: &'a Zones,
     /// Null without the coordinators, and for an older node.
     backup_schedule: Option<ScheduleStatus>,
+    /// Null unless the cluster is or was a standby.
+    standby: Option<StandbyStatus>,
 }
 
 impl Status {
@@ -117,8 +120,9 @@ impl Status {
     }
 
     async fn of_file(&self, launcher: &Launcher) -> Result<(), Failure> {
-        let (status, diagnosis, schedule) =
-            join3(launcher.status(), launcher.diagnosis(), launcher.backup_schedule()).await;
+        let (status, diagnosis, schedule, standby) =
+            join4(launcher.status(), launcher.diagnosis(), launcher.backup_schedule(), launcher.standby())
+                .await;
         let status = status?;
         hints::use_cluster(launcher);
         let diagnosis = match diagnosis {
@@ -134,11 +138,11 @@ impl Status {
             hints::set_option("token-file", &node.dir.join(LOCAL_TOKEN_FILE).to_string_lossy());
         }
         if self.json {
-            return print_json(status, diagnosis, schedule);
+            return print_json(status, diagnosis, schedule, standby);
         }
         show::status(&status)?;
         show::zones(&diagnosis)?;
-        schedule.iter().try_for_each(show::last_backup)?;
+        show::backups_or_standby(schedule.as_ref(), standby.as_ref())?;
         show::findings(&diagnosis.findings)
     }
 
@@ -165,13 +169,14 @@ impl Status {
             }
         };
         let stops_all = |it: &&Finding| NO_COORDINATOR_LEADER.is(it) && it.severity == Severity::Critical;
-        let (cluster, schedule) =
+        let (cluster, schedule, standby) =
             match diagnosis.iter().flat_map(|diagnosis| &diagnosis.findings).find(stops_all) {
                 // The request would only wait for its timeout.
-                Some(finding) => (Err(Failure::Failed(finding.detail.clone())), None),
+                Some(finding) => (Err(Failure::Failed(finding.detail.clone())), None, None),
                 None => {
-                    let (cluster, schedule) = join(client.cluster(), client.backup_schedule()).await;
-                    (cluster.map_err(Failure::from), schedule.ok())
+                    let (cluster, schedule, standby) =
+                        join3(client.cluster(), client.backup_schedule(), client.standby()).await;
+                    (cluster.map_err(Failure::from), schedule.ok(), standby.ok())
                 }
             };
         let diagnosis = match diagnosis {
@@ -183,7 +188,12 @@ impl Status {
         let nodes = nodes(&client, diagnosis.nodes.clone()).await;
         let (shards, backups) = cluster.as_ref().map_or((&[][..], &[][..]), |it| (&it.shards, &it.backups));
         if self.json {
-            print_json(json!({ "nodes": nodes, "shards": shards, "backups": backups }), diagnosis, schedule)?;
+            print_json(
+                json!({ "nodes": nodes, "shards": shards, "backups": backups }),
+                diagnosis,
+                schedule,
+                standby,
+            )?;
         } else {
             let row = |node: &RemoteNode| {
                 let (role, health) = (node.role.as_str().to_owned(), node.health.as_str().to_owned());
@@ -194,7 +204,7 @@ impl Status {
                 show::backups_and_shards(backups, shards)?;
             }
             show::zones(&diagnosis)?;
-            schedule.iter().try_for_each(show::last_backup)?;
+            show::backups_or_standby(schedule.as_ref(), standby.as_ref())?;
             show::findings(&diagnosis.findings)?;
         }
         cluster.map(drop)
@@ -224,12 +234,14 @@ fn print_json(
     status: impl Serialize,
     Diagnosis { mut findings, zones, .. }: Diagnosis,
     backup_schedule: Option<ScheduleStatus>,
+    standby: Option<StandbyStatus>,
 ) -> Result<(), Failure> {
     for finding in &mut findings {
         finding.remedy = hints::complete(&finding.remedy);
     }
     let warnings = findings.iter().filter_map(Finding::warning).collect();
-    let document = Document { status, warnings, findings: &findings, zones: &zones, backup_schedule };
+    let document =
+        Document { status, warnings, findings: &findings, zones: &zones, backup_schedule, standby };
     print_line(&serde_json::to_string_pretty(&document).expect("texts and numbers"))
 }
 

@@ -10,7 +10,7 @@ use futures_util::{
 };
 use quoring_api::{
     changes::Scope,
-    command::{Command, Import, Query, Reply, Timestamp},
+    command::{Command, Query, Reply, Timestamp},
     error::Error,
     format::ClusterVersion,
     ids::{ClusterId, Epoch, GroupId, KeyRange},
@@ -18,7 +18,8 @@ use quoring_api::{
 };
 use quoring_core::{
     auth::TokenId,
-    ring::map::IndexedMap,
+    coordinator::standby::Standby,
+    ring::{map::IndexedMap, restore::Restore},
     shard::request::{self, Answer, Response},
     shard::{consul, ranges::Extension},
 };
@@ -44,6 +45,8 @@ use crate::{
         },
         rpc::{
             coordinator::{Effect, LeaderRpc},
+            deltas::StandbyUpload,
+            restore::Upload,
             shard::Covered,
         },
     },
@@ -145,15 +148,23 @@ impl Backend {
         Ok(decision)
     }
 
-    /// See [`Router::import`].
-    pub(crate) async fn import(
+    /// See [`Router::upload`].
+    pub(crate) async fn upload(
         &self,
-        shard: GroupId,
-        key_range: KeyRange,
-        import: Import,
+        backup: u128,
+        upload: Upload,
         deadline: Instant,
-    ) -> Result<(), Error> {
-        call!(&self.link, import(shard, key_range, import) by deadline, or unknown, branch(Route))
+    ) -> Result<Restore, Error> {
+        call!(&self.link, upload(backup, upload) by deadline, or unknown, branch(Route))
+    }
+
+    /// See [`Router::follow`].
+    pub(crate) async fn follow(
+        &self,
+        upload: StandbyUpload,
+        deadline: Instant,
+    ) -> Result<Option<Standby>, Error> {
+        call!(&self.link, follow(upload) by deadline, or unknown, branch(Route))
     }
 
     /// See [`Router::write_consul`].

@@ -9,6 +9,7 @@
 //! ```
 
 use quoring_api::{
+    bodies::standby::StandbyStatus,
     bodies::{
         backups::{BackupRequest, BackupSchedule, Backups, Job, ScheduleStatus},
         cluster::{
@@ -235,6 +236,10 @@ pub(super) static ROUTES: &[Route] = &[
     control("/cluster/restore", Tag::Cluster, About::Cluster, &[
         op(Post, "Take a part of a backup from quoring restore", run!(restore::post), Root, Changes)
             .with(&[], Upload, Shows(of::<Progress>), &[200, 409, 507]),
+    ]),
+    control("/cluster/standby", Tag::Cluster, About::Cluster, &[
+        op(Get, "Show how far a standby is", run!(restore::standby), Observe, Reads)
+            .with(&[], Nothing, Shows(of::<StandbyStatus>), &[200, 404]),
     ]),
     control("/cluster/coordinators", Tag::Cluster, About::Coordinator, &[
         op(Get, "Show the coordinator group", run!(coordinators::list), Observe, Reads)

@@ -39,6 +39,7 @@ use crate::{
                 TryWithoutPruning,
             },
             coordinator::{Admit, GetBootstrapState, RequestPromise},
+            deltas::{GetPinned, MarkChanges, ReadInheritance, SummarizePin},
             load::{ReadCounters, SampleRequests},
             merge::{FillTarget, FreezeSource, FreezeWithFloor, StartTarget, WeighSource},
             monitoring::{AddEvents, ListEvents, ReadDebugReport, ReadHistory, ReadReport, ReadRoundTrips},
@@ -202,7 +203,12 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
             Ok(node.events.newest(limit, |event| kind.as_ref().is_none_or(|kind| *kind == event.kind)))
         },
 
-        Mark(request) => backup::replica::mark(node, request, deadline).await,
+        Mark(request) => backup::replica::mark(node, request, None, deadline).await,
+        MarkChanges(MarkChanges(request, marking)) => {
+            backup::replica::mark(node, request, Some(marking), deadline).await
+        },
+        SummarizePin(request) => backup::replica::summarize(node, request).await,
+        GetPinned(request) => backup::replica::get_pinned(node, request).await,
         EndHolds(request) => backup::replica::end_holds(node, request, deadline).await,
         ReadPin(read) => {
             let whole = ReadPinPart { read, end: None, chunk_bytes: 0, only_changes: false };
@@ -254,6 +260,7 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         StartTarget(order) => merges::start(&roles.require_worker()?.node, order).await,
         FillTarget(order) => merges::fill(node, order, deadline).await,
         FreezeSource(order) => merges::freeze_without_floor(node, order, deadline).await,
+        ReadInheritance(ReadInheritance(group)) => merges::inheritance(node, group).await,
         FreezeWithFloor(order) => merges::freeze(node, order.0, deadline).await,
 
         WithOptions<Inspect>(_) => survivor::inspect(node).await,

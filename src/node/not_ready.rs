@@ -68,6 +68,8 @@ pub(crate) enum NotReady {
     Isolated(String),
     #[error("{}", quoring_core::ring::restore::RESTORING)]
     Restoring,
+    #[error("{}", quoring_core::ring::restore::STANDBY)]
+    Standby,
     /// The node accepts no tokens.
     #[error("{0}")]
     TokensUnconfirmed(Denied),

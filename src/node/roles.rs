@@ -67,6 +67,16 @@ impl Roles {
 
     /// Returns why the node cannot serve, if it cannot.
     pub(super) fn ready(&self) -> Result<(), NotReady> {
+        self.sound()?;
+        if self.node.router.map().is_some_and(|map| map.is_standby()) {
+            Err(NotReady::Standby)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Works as [`Self::ready`], but passes a node of a standby that would serve after a promotion.
+    pub(super) fn sound(&self) -> Result<(), NotReady> {
         let node = &self.node;
         if node.is_stopping() {
             return Err(NotReady::Stopping);
@@ -113,7 +123,7 @@ impl Roles {
         if self.worker.as_ref().is_some_and(|worker| worker.is_starting()) {
             return Err(NotReady::OpeningReplicas);
         }
-        if node.router.map().is_some_and(|map| map.is_restoring()) {
+        if node.router.map().is_some_and(|map| map.is_restoring() && !map.is_standby()) {
             return Err(NotReady::Restoring);
         }
         // Such nodes bootstrap a cluster by themselves. Separate workers are ready earlier, as more may be

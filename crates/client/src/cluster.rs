@@ -277,6 +277,12 @@ impl Client {
         self.json(Method::GET, backups().segment("schedule")).await
     }
 
+    /// Returns how far a standby is. It is not for programs.
+    #[doc(hidden)]
+    pub async fn standby(&self) -> Result<quoring_api::bodies::standby::StandbyStatus, Error> {
+        self.json(Method::GET, Path::new().segment("cluster").segment("standby")).await
+    }
+
     /// Sets the schedule of backups. Its first backup begins at once.
     pub fn set_backup_schedule(&self, schedule: &BackupSchedule) -> Operation<'_, ScheduleStatus> {
         self.operation(Method::PUT, backups().segment("schedule")).with_body(&json!(schedule))

@@ -17,6 +17,7 @@ use crate::{
     },
     runtime::backup::{
         Error, Key,
+        deltas::{self, Span},
         scheduled::{self, Listed, State},
     },
 };
@@ -43,14 +44,22 @@ impl List {
         let Some(from) = self.from else { return jobs::list(&connection.client()?, self.json).await };
         let usage = |error: Error| Failure::Usage(error.to_string());
         let key = self.key_file.as_deref().map(Key::read).transpose().map_err(usage)?;
-        let listed = Box::pin(scheduled::list(&from.parse().map_err(usage)?, key.as_ref())).await;
-        let all =
-            listed.map_err(|error| Failure::Failed(printable::line(&error.to_string()).into_owned()))?;
+        let failed = |error: Error| Failure::Failed(printable::line(&error.to_string()).into_owned());
+        let from = from.parse().map_err(usage)?;
+        let all = Box::pin(scheduled::list(&from, key.as_ref())).await.map_err(failed)?;
+        let spans = Box::pin(deltas::spans(&from, &all)).await.map_err(failed)?;
         if self.json {
-            return print_line(&json!({ "backups": all, "key": key.as_ref().map(Key::id) }).to_string());
+            return print_line(
+                &json!({ "backups": all, "continuous": spans, "key": key.as_ref().map(Key::id) }).to_string(),
+            );
         }
         let rows: Vec<_> = all.iter().map(row).collect();
         table::print(&["BACKUP", "TIME", "CLUSTER", "CELLS", "SIZE", "KEY", "CHAIN"], &rows)?;
+        if !spans.is_empty() {
+            print_line("")?;
+            let rows: Vec<_> = spans.iter().map(span_row).collect();
+            table::print(&["CONTINUOUS FROM", "TO", "CLUSTER", "DELTAS", "SIZE", "RESTORABLE FROM"], &rows)?;
+        }
         let whole = all.iter().filter(|backup| backup.chain == State::Whole).count();
         print_line(&format!(
             "\n{whole} of {} have a whole chain; quoring backup verify checks the data",
@@ -69,6 +78,12 @@ impl List {
             if others == 0 { String::new() } else { format!(", which does not open {others} of them") };
         print_line(&format!("the key file has the key {id}{rest}"))
     }
+}
+
+fn span_row(span: &Span) -> Vec<String> {
+    let Span { from, to, cluster, .. } = span.clone();
+    let since = or_dash(span.restorable_since.as_ref());
+    vec![from, to, cluster, span.deltas.to_string(), HumanBytes(span.bytes).to_string(), since]
 }
 
 fn row(backup: &Listed) -> Vec<String> {

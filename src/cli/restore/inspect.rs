@@ -95,7 +95,14 @@ pub(in crate::cli) struct Show {
 
 impl Show {
     pub(in crate::cli) fn run(self) -> Result<(), Failure> {
-        let (backup, key) = block_on(self.source.open(|_| ()))?;
+        let (backup, key) = block_on(async {
+            let (mut backup, key) = self.source.open(|_| ()).await?;
+            // Only a reading counts the cells after deltas.
+            if backup.is_folded() {
+                verify(&mut backup, |_| true).await?;
+            }
+            Ok((backup, key))
+        })?;
         let (manifest, chain) = (backup.manifest(), backup.chain());
         let head = &manifest.head;
         let facts = [

@@ -7,12 +7,13 @@ mod progress;
 pub(super) mod question;
 mod report;
 mod source;
+mod standby;
 mod time;
 mod undo;
 
 use std::{collections::BTreeSet, future::pending, path::PathBuf};
 
-use clap::{Args, Id, builder::Resettable};
+use clap::{ArgGroup, Args, Id, builder::Resettable};
 use quoring_api::format::ClusterVersion;
 use quoring_client::{Options, Target, TargetError};
 use quoring_core::{
@@ -54,6 +55,10 @@ use crate::{
 ///
 /// The nodes of cluster.toml are started and left running. Start nodes on other machines with --restore, and
 /// name one of them with --server.
+///
+/// With --follow, the new cluster is a standby: it keeps taking the backups that a schedule writes to FROM, and
+/// serves no data. The command runs until --promote has taken the newest whole backup and opened the cluster.
+/// Both may be interrupted and run again.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     quoring restore /backups/monday --config cluster.toml\n  \
@@ -62,7 +67,11 @@ use crate::{
     quoring restore /backups/monday --into consul/dc1 --key terraform/app\n  \
     quoring restore /backups/monday --into users --dry-run\n  \
     quoring restore /backups/monday --table users --into users-monday\n  \
-    quoring restore /backups/monday --keyspace team-a")]
+    quoring restore /backups/monday --keyspace team-a\n  \
+    quoring restore s3://backups/production --follow --server 10.1.0.1:8080\n  \
+    quoring restore s3://backups/production --promote --server 10.1.0.1:8080")]
+#[command(group(ArgGroup::new("standby").args(["follow", "promote"]).conflicts_with_all(["at", "into", "keyspace"])))]
+#[command(mut_arg("of_cluster", |cluster| cluster.requires(Resettable::<Id>::Reset)))]
 #[command(mut_arg("key", |key| key.requires(Resettable::<Id>::Reset).value_name("KEY").help_heading(None::<&str>).help(
     "Restore only this key, as --row does; with --cert, the file of the client certificate's private key"
 )))]
@@ -76,6 +85,12 @@ pub(super) struct Restore {
     /// Serve the new cluster over TLS, as quoring up --tls does
     #[arg(long, conflicts_with_all = ["into", "keyspace"])]
     tls: bool,
+    /// Make the new cluster a standby of the cluster whose schedule writes to FROM, and keep it current
+    #[arg(long)]
+    follow: bool,
+    /// Open a standby with the newest whole backup; asks first if the source still writes backups
+    #[arg(long)]
+    promote: bool,
     #[command(flatten)]
     undo: Undo,
     #[command(flatten)]
@@ -99,6 +114,7 @@ impl Restore {
         let config = self.config.clone().or(is_local.then(|| Config::DEFAULT_PATH.into()));
         let launcher = config.as_deref().map(local::open).transpose()?;
         match self.undo.destination() {
+            None if self.follow || self.promote => block_on(Box::pin(self.stand_by(launcher))),
             Some(into) => {
                 block_on(self.undo.run(&self.source, &selection, into, Box::pin(self.target(launcher))))
             }
@@ -111,6 +127,33 @@ impl Restore {
             Some(launcher) => local_target(launcher).await,
             None => Target::of(self.connection.client()?).await.map_err(failed),
         }
+    }
+
+    async fn stand_by(&self, mut launcher: Option<Launcher>) -> Result<(), Failure> {
+        let follower = self.source.follower()?;
+        if let Some(launcher) = &mut launcher {
+            // A promotion that is repeated may find the cluster open.
+            if self.follow {
+                launcher.begin_restore().await?;
+            }
+            if self.tls {
+                launcher.use_tls()?;
+            }
+            if launcher.is_restoring() {
+                launcher
+                    .start(UpOptions { detach: true, ..UpOptions::default() }, &mut pending(), &say)
+                    .await?;
+            }
+        }
+        let follower = follower(standby::link(self.target(launcher.clone()).await?)).telling(say);
+        if self.follow {
+            return standby::follow(follower).await;
+        }
+        standby::promote(follower, self.undo.yes).await?;
+        if let Some(launcher) = launcher.filter(Launcher::is_restoring) {
+            launcher.end_restore()?;
+        }
+        Ok(())
     }
 
     async fn found(&self, mut launcher: Option<Launcher>) -> Result<(), Failure> {

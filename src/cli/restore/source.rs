@@ -17,23 +17,25 @@ use crate::{
     runtime::{
         backup::{
             Backup, Destination, Error, Key, Location,
+            deltas::{self, DeltaName, Deltas, Origin, Route},
             scheduled::{Choice, Listed, State, Wanted, choose, has_begun_anew},
         },
         clock::Clock,
     },
+    tools::restore::standby::{Follower, Link},
 };
 
 /// The backup to read.
 #[derive(Debug, Args)]
 pub(super) struct Source {
-    /// The backup: its directory, the file from GET /backup, or s3://bucket/prefix; with --at, the
-    /// destination of a schedule
+    /// The backup: its directory, the file from GET /backup, or s3://bucket/prefix; with --at, --follow or
+    /// --promote, the destination of a schedule
     from: String,
     /// Take the newest scheduled backup up to this time, such as 2030-01-31T14:05:00+01:00,
     /// '2030-01-31 13:05' (UTC), '2h ago' or now
     #[arg(long, value_name = "TIME", value_parser = time::parse, allow_hyphen_values = true)]
     at: Option<Timestamp>,
-    /// With --at: take only the backups of this cluster, as `quoring backup list DEST` shows it
+    /// With --at, --follow or --promote: take only the backups of this cluster, as `quoring backup list DEST` shows it
     #[arg(long, value_name = "CLUSTER", requires = "at", value_parser = parse_cluster)]
     of_cluster: Option<u32>,
     /// The file with the backup's encryption key
@@ -68,6 +70,19 @@ impl Source {
         self.open_for(None, tell).await
     }
 
+    /// Checks the options, and returns what makes the follower of a standby from them.
+    pub(super) fn follower(&self) -> Result<impl FnOnce(Link) -> Follower, Failure> {
+        let usage = |error: Error| Failure::Usage(error.to_string());
+        self.key_file.as_deref().map(Key::read).transpose().map_err(usage)?;
+        let from = self.from.parse().map_err(usage)?;
+        if Name::parse(self.from.trim_end_matches('/')).is_some() {
+            return Err(Failure::Usage(
+                "name the destination of the schedule, and not one of its backups".into(),
+            ));
+        }
+        Ok(move |link| Follower::new(link, from, self.key_file.clone(), self.of_cluster, Clock::system()))
+    }
+
     pub(super) fn has_time(&self) -> bool {
         self.at.is_some()
     }
@@ -80,17 +95,61 @@ impl Source {
     ) -> Result<(Backup, Option<Key>), Failure> {
         let usage = |error: Error| Failure::Usage(error.to_string());
         let key = self.key_file.as_deref().map(Key::read).transpose().map_err(usage)?;
-        let from = self.from.parse().map_err(usage)?;
-        let Some(at) = self.at else { return Ok((open_one(&from, key.as_ref()).await?, key)) };
+        // The status of a schedule names a delta as its last good backup.
+        let delta = DeltaName::in_place(&self.from).filter(|_| self.at.is_none());
+        let from = delta.map_or(&*self.from, |(destination, ..)| destination).parse().map_err(usage)?;
+        let Some(at) = self.at.or(delta.map(|(.., name)| name.at)) else {
+            if self.of_cluster.is_some() {
+                return Err(Failure::Usage("--of-cluster needs --at, --follow or --promote".into()));
+            }
+            return Ok((open_one(&from, key.as_ref()).await?, key));
+        };
         if at > Clock::system().wall() {
             warn(&format!("{} is in the future; a time without an offset is in UTC", rfc3339(at)));
         }
-        let wanted = Wanted { at, key: key.as_ref(), cluster: self.of_cluster, last_good: None };
+        let cluster = self.of_cluster.or(delta.map(|(_, cluster, _)| cluster));
+        let wanted = Wanted { at, key: key.as_ref(), cluster, last_good: None };
         let backup = Box::pin(open_newest(&from, wanted, own)).await?;
+        let backup = Box::pin(add_deltas(&from, backup, at, key.as_ref())).await?;
+        if delta.is_some() && backup.manifest().head.at != at {
+            return Err(Failure::NotFound(format!("{} was deleted", self.from)));
+        }
         let (place, moment) = (backup.chain()[0].0, rfc3339(backup.manifest().head.at));
         tell(&format!("using the backup {place} of {moment}, the newest up to {}", rfc3339(at)));
         Ok((backup, key))
     }
+}
+
+/// Adds the deltas up to a time. One that cannot be used is an error, because the operator must decide whether
+/// older data will do.
+async fn add_deltas(
+    from: &Location,
+    backup: Backup,
+    at: Timestamp,
+    key: Option<&Key>,
+) -> Result<Backup, Failure> {
+    let origin = Origin::from(&backup);
+    // The exact time in the name of a folder means that folder, whose moment is a little later.
+    if origin.at >= at {
+        return Ok(backup);
+    }
+    let destination = Destination::open(from).await.map_err(failed)?;
+    let deltas = Deltas::of(&destination, Name::tag(backup.manifest().head.cluster));
+    let earlier = |error: Error| {
+        failed(format!("{error}; or choose an earlier time, such as --at {}", rfc3339(origin.at)))
+    };
+    let Route { names, beyond_gap } = deltas.route(origin, at, key).await.map_err(earlier)?;
+    if let Some(later) = beyond_gap {
+        let last = rfc3339(names.last().map_or(origin.at, |name| name.at));
+        let gap = format!("the backups have a gap between {last} and {}", rfc3339(later.at));
+        if later.at <= at {
+            return Err(failed(format!(
+                "{gap}; choose --at {last}, or a time after the next ordinary backup"
+            )));
+        }
+        warn(&gap);
+    }
+    deltas::fold(backup, &deltas, &names, key).await.map_err(earlier)
 }
 
 async fn open_one(from: &Location, key: Option<&Key>) -> Result<Backup, Failure> {

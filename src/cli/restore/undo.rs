@@ -67,9 +67,10 @@ pub(super) struct Undo {
     /// Show what would be created, overwritten and left, and change nothing
     #[arg(long, requires = "running")]
     dry_run: bool,
-    /// Overwrite without the question at a terminal; a script needs this to replace the keys of a keyspace
+    /// Overwrite without the question at a terminal; a script needs this to replace the keys of a keyspace,
+    /// or to promote a standby whose source still writes
     #[arg(long, short)]
-    yes: bool,
+    pub(super) yes: bool,
 }
 
 fn datacenter_in(table: &str) -> Option<&str> {

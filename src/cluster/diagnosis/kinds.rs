@@ -69,6 +69,9 @@ kinds! {
     ZONE_AT_RISK = "zone-at-risk" Warning 0;
     BACKUP_FAILED = "backup-failed" Warning 0;
     BACKUP_OVERDUE = "backup-overdue" Warning 0;
+    BACKUP_GAP = "backup-gap" Warning 0;
+    STANDBY_STOPPED = "standby-stopped" Warning 0;
+    STANDBY_LAGGING = "standby-lagging" Warning 0;
     BACKUPS_LOST = "backups-lost" Warning 0;
     BACKUP_KEY_CHANGED = "backup-key-changed" Warning 0;
     BACKUPS_FOREIGN = "backups-foreign" Warning 0;

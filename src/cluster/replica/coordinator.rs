@@ -152,8 +152,8 @@ impl Machine for CoordinatorMachine {
             let (reply, changed) = apply_logged(&mut state, &command, stamp.at);
             // Under a newer version, the commands that follow may mean something else.
             state.map().map_or(Ok(()), |map| format::SUPPORTED.check(map.settings.version)).map_err(fatal)?;
-            for record in changed.iter() {
-                match state.write(record) {
+            for record in state.write_changed(&changed) {
+                match record {
                     (key, Some(value)) => txn.put(key, value),
                     (key, None) => txn.delete(key),
                 }

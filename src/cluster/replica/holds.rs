@@ -51,6 +51,8 @@ pub struct Holds {
     pub(crate) prelude: Prelude,
     /// How often this replica has stored a cell that the name index has.
     pub(crate) stored_names: AtomicU64,
+    /// Whether the shard's log of changed keys may be on. The state decides, so this only saves its reading.
+    pub(super) may_log_keys: AtomicBool,
 }
 
 struct Hold {

@@ -12,6 +12,7 @@ use quoring_api::{
     ids::{Epoch, GroupId, KeyRange, NodeId, PinId, Position},
     partitioner::AnyPartitioner,
 };
+use quoring_core::shard::changed_keys::{Change, Marking};
 use quoring_core::{
     coordinator::scaling::Span,
     shard::{
@@ -379,15 +380,30 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
 
     /// At the leader: has every replica pin its state at a new entry. Returns the pin of this one.
     pub async fn pin(&self, id: PinId, deadline: Instant) -> Result<Pin, Error> {
-        self.propose(Request::Pin(id).encode(), deadline).await?;
+        self.pin_by(Request::Pin(id), id, deadline).await
+    }
+
+    async fn pin_by(&self, request: Request, id: PinId, deadline: Instant) -> Result<Pin, Error> {
+        self.propose(request.encode(), deadline).await?;
         self.part().pins.get(self.id(), id).ok_or_else(|| unavailable("the pinned state was released"))
     }
 
     /// Works as [`Self::pin`], and holds back answers from that entry on, until [`Self::end_hold`].
     pub async fn mark(&self, id: PinId, deadline: Instant) -> Result<Pin, Error> {
+        self.mark_with(id, None, deadline).await
+    }
+
+    /// Works as [`Self::mark`]. With a marking, it also marks the log of changed keys.
+    pub(crate) async fn mark_with(
+        &self,
+        id: PinId,
+        marking: Option<Marking>,
+        deadline: Instant,
+    ) -> Result<Pin, Error> {
         let term = self.leader_term().ok_or(Error::NotLeader { leader: None })?;
         self.holds().prepare(id, term)?;
-        self.pin(id, deadline).await
+        let request = marking.map_or(Request::Pin(id), |it| Request::ChangedKeys(Change::Mark(id, it)));
+        self.pin_by(request, id, deadline).await
     }
 
     /// Lets the answers go, and returns for how long they were held. Succeeds only if, before this call, *no

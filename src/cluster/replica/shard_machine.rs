@@ -6,10 +6,10 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 use bytes::Bytes;
 use quoring_api::ids::{GroupId, KeyRange, PinId};
 use quoring_core::shard::{
-    self, AnyShard, Effect,
+    self, AnyShard, Effect, changed_keys,
     machine::CommandRun,
     ranges::range_intents,
-    request::{Borrowed, is_resume},
+    request::{Borrowed, Request, is_resume},
     view::Visit,
 };
 use raft_store::{Fatal, Machine, OwnedKeys, SnapshotSource, Txn, View, types::Replies};
@@ -75,6 +75,8 @@ impl Machine for ShardMachine {
             has_changed_ranges: false,
             stored_names: 0,
             changed: self.holds.journal.begin(),
+            group: self.shard.group,
+            for_backups: self.holds.may_log_keys.load(Relaxed).then(changed_keys::Record::default),
         };
         // A refund needs the time of the last entry, so the time resumes only behind it. Otherwise a shard
         // with sessions, but without any TTL, would get nothing back.
@@ -95,6 +97,12 @@ impl Machine for ShardMachine {
             self.holds.prelude.note_applied(&request);
             if request.is_reshaping() {
                 cells.changed = None;
+                // The child of a split needs the keys of the requests before it.
+                cells.log_changed_keys()?;
+            }
+            if matches!(request, Request::ChangedKeys(_)) {
+                cells.log_changed_keys()?;
+                cells.for_backups.get_or_insert_default();
             }
             let (response, effects) = request.apply(&mut run, &mut cells, stamp).map_err(fatal)?;
             for effect in effects {
@@ -124,6 +132,8 @@ impl Machine for ShardMachine {
             }
         }
         run.finish(&mut cells);
+        cells.log_changed_keys()?;
+        self.holds.may_log_keys.store(cells.for_backups.is_some(), Relaxed);
         if cells.has_changed_ranges {
             self.holds.locks.note_ranges(range_intents(&cells, self.shard.group).map_err(fatal)?);
         }
@@ -142,6 +152,7 @@ impl Machine for ShardMachine {
         let (locks, records) = shard::intent::open_transactions(&view, self.shard).map_err(fatal)?;
         self.holds.locks.reload(locks, records);
         self.holds.locks.note_ranges(range_intents(&view, self.shard.group).map_err(fatal)?);
+        self.holds.may_log_keys.store(changed_keys::is_on(&view, self.shard).map_err(fatal)?, Relaxed);
         self.holds.prelude.reload(&view, self.shard).map_err(fatal)?;
         self.holds.signals.raise(Noted::ALL);
         // A received state may cover a split that was not applied here.
@@ -208,6 +219,9 @@ struct Cells<'t, 'db> {
     has_changed_ranges: bool,
     stored_names: u64,
     changed: Option<Changed>,
+    group: GroupId,
+    /// The keys that the log of changed keys lacks; `None` if that log is known to be off.
+    for_backups: Option<changed_keys::Record>,
 }
 
 impl Cells<'_, '_> {
@@ -224,7 +238,17 @@ impl Cells<'_, '_> {
         is_absent
     }
 
-    fn note(&mut self, key: &[u8]) {
+    fn log_changed_keys(&mut self) -> Result<(), Fatal> {
+        if let Some(mut record) = self.for_backups.take() {
+            self.for_backups = record.flush(self, self.group).map_err(fatal)?.then_some(record);
+        }
+        Ok(())
+    }
+
+    fn note(&mut self, key: &[u8], is_removed: bool) {
+        if let Some(record) = &mut self.for_backups {
+            record.note(self.group, key, is_removed);
+        }
         self.has_changed_ranges |= shard::keys::is_of_range_intents(key);
         if let Some(changed) = &mut self.changed {
             changed.note(key);
@@ -254,13 +278,13 @@ impl shard::view::State for Cells<'_, '_> {
         self.has_unlisted_intents |= shard::keys::row_of_intent(&key).is_some();
         self.stored_names += u64::from(shard::keys::is_of_indexed_cell(&key));
         self.noted.key(&key, Some(&value));
-        self.note(&key);
+        self.note(&key, false);
         self.txn.put(key, value);
     }
 
     fn delete(&mut self, key: Vec<u8>) {
         self.noted.key(&key, None);
-        self.note(&key);
+        self.note(&key, true);
         if shard::keys::is_short_lived(&key) { self.txn.discard(key) } else { self.txn.delete(key) }
     }
 }

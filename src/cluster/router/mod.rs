@@ -19,6 +19,7 @@ mod quotas;
 pub(crate) mod reach;
 mod replica_selector;
 mod requests;
+mod restore;
 mod shard_ref;
 mod state;
 mod tables;
@@ -27,9 +28,9 @@ mod unresponsive;
 pub mod watch;
 mod zones;
 
-pub(crate) use self::state::no_shards;
 pub use self::{
     requests::Target,
     state::{LocalService, Router, RowLocation},
 };
+pub(crate) use self::{restore::malformed_upload, state::no_shards};
 pub use crate::cluster::rpc::shard::{Consistency, QueryResponse};

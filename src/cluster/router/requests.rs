@@ -190,13 +190,27 @@ impl Router {
         import: Import,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let request = ShardRequest::Write(Request::Import(key_range, import).encode(), true);
+        if self.offer(group, key_range, Request::Import(key_range, import), deadline).await? {
+            return Ok(());
+        }
+        Err(Error::Refused(format!(
+            "shard {group} does not take this part of the backup; unless another quoring restore has \
+             completed, begin again on empty directories"
+        )))
+    }
+
+    /// Commits a request in a shard of a cluster that may be closed, and returns whether the shard has taken it.
+    pub(super) async fn offer(
+        &self,
+        group: GroupId,
+        key_range: KeyRange,
+        request: Request,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
+        let request = ShardRequest::Write(request.encode(), true);
         match self.attempt(ShardRef::Import(group, key_range), &request, deadline).await? {
-            ShardReply::Command(reply, _) if decode_write_reply(&reply)?.0 == Reply::Imported(true) => Ok(()),
-            _ => Err(Error::Refused(format!(
-                "shard {group} does not take this part of the backup; unless another quoring restore has \
-                 completed, begin again on empty directories"
-            ))),
+            ShardReply::Command(reply, _) => Ok(decode_write_reply(&reply)?.0 == Reply::Imported(true)),
+            _ => Ok(false),
         }
     }
 

@@ -5,7 +5,6 @@ use quoring_api::{
     error::Error,
     ids::{GroupId, KeyRange, NodeId, Position},
 };
-use quoring_core::ring::restore::RESTORING;
 
 use super::state::Router;
 use crate::cluster::error_text::Contention;
@@ -34,8 +33,8 @@ impl Router {
     ) -> Result<Option<(GroupId, KeyRange, Vec<NodeId>)>, Error> {
         let map = self.0.map.load();
         let Some(map) = map.as_ref() else { return Ok(None) };
-        if map.is_restoring() && !matches!(shard_ref, ShardRef::Import(..)) {
-            return Err(Error::Unavailable(RESTORING.into()));
+        if let Some(why) = map.why_closed().filter(|_| !matches!(shard_ref, ShardRef::Import(..))) {
+            return Err(Error::Unavailable(why.into()));
         }
         let at = |row: &str| map.partitioner().position(row);
         let elsewhere = || Error::WrongShard { epoch: map.epoch };

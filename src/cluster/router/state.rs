@@ -18,7 +18,7 @@ use quoring_api::{
     format::ClusterVersion,
     ids::{Epoch, GroupId, NodeId, Position},
 };
-use quoring_core::ring::{map::IndexedMap, restore::RESTORING};
+use quoring_core::ring::map::IndexedMap;
 use tokio::{
     sync::{Semaphore, watch},
     time::{Instant, timeout_at},
@@ -250,7 +250,7 @@ impl Router {
     /// Like [`Router::require_map`], but fails until the cluster's restore is done.
     pub fn require_data(&self) -> Result<Arc<IndexedMap>, Error> {
         let map = self.require_map()?;
-        if map.is_restoring() { Err(Error::Unavailable(RESTORING.into())) } else { Ok(map) }
+        map.why_closed().map_or(Ok(map), |why| Err(Error::Unavailable(why.into())))
     }
 
     /// Returns the set for work that a request leaves behind, such as a backup.

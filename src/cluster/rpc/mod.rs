@@ -10,6 +10,8 @@
 pub mod auth;
 pub mod backup;
 pub mod coordinator;
+#[doc(hidden)]
+pub mod deltas;
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "../../../fuzz/calls.rs"]
 pub(crate) mod fuzz;

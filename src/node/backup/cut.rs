@@ -27,35 +27,35 @@ use std::{
 use bytes::Bytes;
 use futures_util::{
     StreamExt as _, TryStreamExt as _,
-    future::{join_all, select_ok},
+    future::{OptionFuture, join_all, select_ok},
     stream,
 };
 use quoring_api::{
     command::Timestamp,
     error::Error,
-    format::ClusterVersion,
     ids::{Epoch, GroupId, KeyRange, NodeId, PinId, Position},
     transaction::TxnId,
 };
 use quoring_core::{
     ring::map::{IndexedMap, Shard},
-    shard::{RawKeyRange, intent::Intent, keys, view::Fatal},
+    shard::{changed_keys::Marking, keys},
 };
-use raft_store::{Chunk, random};
+use raft_store::random;
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep, timeout},
 };
 
+pub use super::pinned::Page;
+use super::pinned::{CUT_BACKOFF, PinReader};
 use crate::cluster::{
-    consensus::snapshot::chunk_size::ChunkSize,
-    peer::{ConnectionClass, Peer},
+    peer::Peer,
     replica::holds::MAX_HOLD_TIME,
     router::Router,
     rpc::{
-        EncodedCall, Rpc,
-        backup::{EndHolds, Mark, Marked, ReadPin, ReadPinPart, ReleasePins, RenewPins},
-        decode_reply,
+        Rpc,
+        backup::{EndHolds, Mark, Marked, ReleasePins, RenewPins},
+        deltas::MarkChanges,
         shard::NeedsReplica,
     },
 };
@@ -63,17 +63,11 @@ use crate::cluster::{
 /// Time limit for each call of a cut.
 const CUT_CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The shortest pause before a cut or a read is tried again.
-const CUT_BACKOFF: Duration = Duration::from_millis(100);
-
 /// Number of shards whose leaders are searched at the same time.
 const MAX_LEADER_SEARCHES: usize = 256;
 
 /// Interval between renewals of the pins.
 const PIN_RENEW_INTERVAL: Duration = Duration::from_secs(10);
-
-/// How long one member may take for a chunk, and for how long further rounds through all members begin.
-const PIN_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The states of all shards at one moment. They stay pinned until this is dropped.
 pub struct Cut {
@@ -83,44 +77,44 @@ pub struct Cut {
     pub at: Timestamp,
     /// The longest time for which a shard held its answers, milliseconds.
     pub held_ms: u64,
-    router: Router,
-    pub(super) pin: PinId,
+    pub(super) reader: PinReader,
+    pub(in crate::node) pin: PinId,
     /// The shards that were not read to their end, in ring order, and the last key read of the first.
-    unread: VecDeque<Marked>,
+    pub(super) unread: VecDeque<Marked>,
     after: Option<Bytes>,
     /// The transactions that have commit records, once they are read.
     committed: Option<BTreeSet<TxnId>>,
     /// The cells that committed intents put into the first unread shard, or remove from it, after `after`.
     changes: BTreeMap<Bytes, Option<Bytes>>,
-    /// Members whose last read has failed. They are asked last.
-    failed: BTreeSet<NodeId>,
     /// Whether the members of the first unread shard send only its changes.
     only_changes: bool,
-    /// An upper bound of the round trips to the workers, and the size of each one's chunks.
-    round_trip: Duration,
-    sizes: BTreeMap<NodeId, ChunkSize>,
     _keeps_pins: oneshot::Sender<()>,
 }
 
-/// Some consecutive keys of a shard.
-pub struct Page {
-    /// The shard's arc, if this is its first page.
-    pub begins: Option<KeyRange>,
-    /// The keys and their values.
-    pub pairs: Vec<(Bytes, Bytes)>,
-    /// Their size, bytes.
-    pub bytes: u64,
-    /// Whether this is the shard's last page.
-    pub is_last: bool,
+/// How the cuts of a continuous schedule mark the shards' logs of changed keys.
+#[derive(Clone)]
+pub(in crate::node) struct Logging {
+    pub(in crate::node) marking: Marking,
+    /// Two cuts at once could mark two shards in different orders, and neither could then follow the other.
+    pub(in crate::node) turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Cut {
     /// Takes a cut. No further attempt begins after `until`.
     pub async fn take(router: &Router, until: Instant) -> Result<Self, Error> {
+        Self::take_with(router, None, until).await
+    }
+
+    /// Works as [`Self::take`], for a schedule that may be continuous.
+    pub(in crate::node) async fn take_with(
+        router: &Router,
+        logging: Option<&Logging>,
+        until: Instant,
+    ) -> Result<Self, Error> {
         router.require_data()?;
         loop {
             let began = Instant::now();
-            let error = match Self::attempt(router).await {
+            let error = match Self::attempt(router, logging).await {
                 Ok(cut) => return Ok(cut),
                 Err(error) => error,
             };
@@ -136,14 +130,20 @@ impl Cut {
         }
     }
 
-    async fn attempt(router: &Router) -> Result<Self, Error> {
+    async fn attempt(router: &Router, logging: Option<&Logging>) -> Result<Self, Error> {
         let (map, pin) = (router.require_map()?, PinId(random::value()));
         let led = find_leaders(router, &map).await?;
         let (_keeps_pins, dropped) = oneshot::channel();
         router.tasks().spawn("keep pins", keep_pins(router.clone(), pin, dropped));
 
-        let marks =
-            led.iter().map(|(leader, shards)| call(router, *leader, Mark { pin, shards: shards.clone() }));
+        let _turn = OptionFuture::from(logging.map(|logging| logging.turn.lock())).await;
+        let marks = led.iter().map(|(leader, shards)| async move {
+            let mark = Mark { pin, shards: shards.clone() };
+            match logging {
+                Some(logging) => call(router, *leader, MarkChanges(mark, logging.marking)).await,
+                None => call(router, *leader, mark).await,
+            }
+        });
         let marks = join_all(marks).await;
         let at = router.clock().now();
         // After a failure, too: the other shards need not wait any longer.
@@ -156,22 +156,19 @@ impl Cut {
         let mut shards = marks.into_iter().collect::<Result<Vec<_>, _>>()?.concat();
         let held_ms = holds.into_iter().try_fold(0, |longest, held| held.map(|held| held.max(longest)))?;
         shards.sort_by_key(|shard| shard.key_range.start);
-        let (router, failed) = (router.clone(), BTreeSet::new());
-        let (unread, (after, committed, changes, only_changes, sizes)) = (shards.into(), Default::default());
+        let reader = PinReader::new(router.clone(), pin, round_trip);
+        let (unread, (after, committed, changes, only_changes)) = (shards.into(), Default::default());
         Ok(Self {
             map,
             at,
             held_ms,
-            router,
+            reader,
             pin,
             unread,
             after,
             committed,
             changes,
-            failed,
             only_changes,
-            round_trip,
-            sizes,
             _keeps_pins,
         })
     }
@@ -190,7 +187,11 @@ impl Cut {
     /// Returns the next page of data, shard after shard in ring order.
     pub async fn next_page(&mut self) -> Result<Option<Page>, Error> {
         if self.committed.is_none() {
-            self.committed = Some(self.read_commit_records().await?);
+            let mut committed = BTreeSet::new();
+            for shard in &self.unread {
+                committed.extend(self.reader.commit_records(shard).await?);
+            }
+            self.committed = Some(committed);
         }
         let Some(shard) = self.unread.front_mut() else { return Ok(None) };
         // Followers take turns, as each has a rate of its own.
@@ -200,12 +201,12 @@ impl Cut {
             followers.rotate_left(1);
         }
         let shard = shard.clone();
-        if self.after.is_none() {
-            self.changes = self.read_committed_changes(&shard).await?;
+        if let (None, Some(committed)) = (&self.after, &self.committed) {
+            self.changes = self.reader.committed_changes(&shard, committed).await?;
         }
         let gone = self.only_changes.then(Bytes::new);
         let mut page =
-            self.read_from_any(shard, self.after.clone(), keys::DATA_END, self.only_changes).await?;
+            self.reader.page(&shard, self.after.clone(), keys::DATA_END, self.only_changes).await?;
         let data = page.pairs.partition_point(|(key, _)| key < keys::DATA_END);
         page.is_last |= data < page.pairs.len();
         page.pairs.truncate(data);
@@ -229,111 +230,6 @@ impl Cut {
         }
         Ok(Some(page))
     }
-
-    async fn read_commit_records(&mut self) -> Result<BTreeSet<TxnId>, Error> {
-        let mut committed = BTreeSet::new();
-        for shard in self.unread.clone() {
-            for (key, _) in self.read_range(&shard, keys::commit_records(KeyRange::FULL)).await? {
-                committed.insert(keys::read_commit_record(&key).map_err(unreadable)?);
-            }
-        }
-        Ok(committed)
-    }
-
-    async fn read_committed_changes(
-        &mut self,
-        shard: &Marked,
-    ) -> Result<BTreeMap<Bytes, Option<Bytes>>, Error> {
-        let mut changes = BTreeMap::new();
-        if self.committed.as_ref().is_some_and(BTreeSet::is_empty) {
-            return Ok(changes);
-        }
-        for (_, intent) in self.read_range(shard, keys::intents(KeyRange::FULL)).await? {
-            let intent = Intent::decode(&intent).map_err(unreadable)?;
-            if self.committed.as_ref().is_some_and(|committed| committed.contains(&intent.id)) {
-                changes.extend(intent.changes.into_iter().map(|(key, cell)| (key.into(), cell)));
-            }
-        }
-        Ok(changes)
-    }
-
-    /// Reads the keys of a shard that lie strictly between two bounds.
-    async fn read_range(
-        &mut self,
-        shard: &Marked,
-        (after, end): RawKeyRange,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        let (mut pairs, mut after) = (Vec::new(), Some(Bytes::from(after)));
-        while after.as_ref().is_some_and(|after| *after < end) {
-            let page = self.read_from_any(shard.clone(), after, &end, false).await?;
-            after = page.pairs.last().filter(|_| !page.is_last).map(|(key, _)| key.clone());
-            pairs.extend(page.pairs.into_iter().filter(|(key, _)| *key < end));
-        }
-        Ok(pairs)
-    }
-
-    /// Reads the keys after `after`. All members have pinned the same state, so each can continue where
-    /// another has failed. Followers are asked first. Before cluster version 13, the page may reach beyond
-    /// `end`.
-    async fn read_from_any(
-        &mut self,
-        mut shard: Marked,
-        after: Option<Bytes>,
-        end: &[u8],
-        only_changes: bool,
-    ) -> Result<Page, Error> {
-        let read = ReadPin { pin: self.pin, group: shard.group, index: shard.index, after };
-        let part = ReadPinPart { read, end: Some(Bytes::copy_from_slice(end)), chunk_bytes: 0, only_changes };
-        shard.members.sort_by_key(|member| self.failed.contains(member));
-        let (until, mut why) = (Instant::now() + PIN_READ_TIMEOUT, String::new());
-        while Instant::now() < until {
-            for member in &shard.members {
-                match self.read(*member, &shard, &part).await {
-                    Ok(page) => {
-                        self.failed.remove(member);
-                        return Ok(page);
-                    }
-                    Err(error) => {
-                        self.failed.insert(*member);
-                        self.sizes.remove(member);
-                        why = format!("node {member}: {error}");
-                    }
-                }
-            }
-            sleep(CUT_BACKOFF).await;
-        }
-        Err(Error::Unavailable(format!(
-            "no replica of shard {} gives its state at the cut ({why})",
-            shard.group
-        )))
-    }
-
-    async fn read(&mut self, member: NodeId, shard: &Marked, part: &ReadPinPart) -> anyhow::Result<Page> {
-        let (map, after, began) = (self.router.require_map()?, part.read.after.as_ref(), Instant::now());
-        let size = self.sizes.entry(member).or_insert_with(|| ChunkSize::new(self.round_trip));
-        let call = match map.settings.version >= ClusterVersion::LARGE_SHARDS {
-            true => EncodedCall::new(&ReadPinPart { chunk_bytes: size.bytes as u64, ..part.clone() }),
-            false => EncodedCall::new(&part.read),
-        };
-        let deadline = began + PIN_READ_TIMEOUT;
-        let reply =
-            self.router.call_encoded(&Peer::Node(member), ConnectionClass::Bulk, &call, deadline).await?;
-        let chunk = Chunk::decode(decode_reply::<ReadPin>(&reply)?)?;
-        // A short last chunk says nothing about the speed of the link.
-        if !chunk.last {
-            size.adapt(began.elapsed(), map.all_settings().transfer_bytes_per_second);
-        }
-        Ok(Page {
-            begins: after.is_none().then_some(shard.key_range),
-            pairs: chunk.cells(after)?,
-            bytes: chunk.body.len() as u64,
-            is_last: chunk.last,
-        })
-    }
-}
-
-fn unreadable(Fatal(why): Fatal) -> Error {
-    Error::Unavailable(why)
 }
 
 async fn call<R: Rpc>(router: &Router, node: NodeId, request: R) -> Result<R::Reply, Error> {

@@ -25,7 +25,10 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
 
-use super::{copy, cut::Cut};
+use super::{
+    copy,
+    cut::{Cut, Logging},
+};
 use crate::{
     cluster::{
         router::Router,
@@ -231,6 +234,8 @@ pub(in crate::node) struct Scheduled {
     pub(in crate::node) verifies_bases: bool,
     /// Where it notes the damage that it meets in a base.
     pub(in crate::node) readings: Readings,
+    /// How its cut lets deltas follow it, if the schedule is continuous.
+    pub(in crate::node) logging: Option<Logging>,
 }
 
 /// Runs a job until it ends, and returns it; `None` if it was taken from this node.
@@ -378,7 +383,8 @@ impl Attempt<'_> {
             }
             opened => opened.inspect_err(|error| self.blame(error))?,
         };
-        let cut = Cut::take(self.router, Instant::now() + CUT_TIMEOUT).await;
+        let logging = self.scheduled.and_then(|scheduled| scheduled.logging.as_ref());
+        let cut = Cut::take_with(self.router, logging, Instant::now() + CUT_TIMEOUT).await;
         let mut cut = cut.map_err(|error| Stop::Failed(error.to_string()))?;
         {
             let mut job = self.job.lock();
@@ -394,7 +400,7 @@ impl Attempt<'_> {
         if let Some(newer) = ask(self.router, ConfirmMap { epoch: cut.map.epoch }).await? {
             head.auth = newer.auth;
         }
-        let new = Writer::under(cut.map.partitioner(), sink, head, key.as_ref(), base)?;
+        let new = Writer::of_cut(cut.pin, cut.map.partitioner(), sink, head, key.as_ref(), base)?;
         let writer =
             unfinished.insert(new.with_settings(cut.map.all_settings()).with_timeout(step_timeout(&job)));
         copy::all_shards(self.router, &self.job, &mut cut, writer).await.map_err(

@@ -8,15 +8,23 @@ use quoring_api::{
     error::Error,
     ids::{GroupId, KeyRange, PinId},
 };
-use quoring_core::shard::{AnyShard, keys};
+use quoring_core::shard::{
+    AnyShard,
+    changed_keys::{Marking, Summary},
+    keys,
+    view::{Fatal, View as _},
+};
 use raft_store::{Chunk, SnapshotPosition, StoreError};
 use tokio::time::{Instant, sleep};
 
 use crate::{
     cluster::{
         consensus::snapshot::chunk_size::ChunkSize,
-        replica::{pins::Pin, shard::unavailable},
-        rpc::backup::{ComparePin, Compared, EndHolds, Mark, Marked, ReadPin, ReadPinPart},
+        replica::{ShardView, pins::Pin, shard::unavailable},
+        rpc::{
+            backup::{ComparePin, Compared, EndHolds, Mark, Marked, ReadPin, ReadPinPart},
+            deltas::{GetPinned, Pinned, SummarizePin},
+        },
     },
     node::state::Node,
     runtime::tasks::spawn_blocking,
@@ -28,15 +36,19 @@ const MARK_APPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval between checks whether it has.
 const MARK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The size at which a reply with the values of changed keys ends, bytes.
+const PINNED_VALUES_BYTES: usize = 1 << 20;
+
 pub(in crate::node) async fn mark(
     node: &Node,
     Mark { pin, shards }: Mark,
+    marking: Option<Marking>,
     deadline: Instant,
 ) -> Result<Vec<Marked>, Error> {
     let mark = |(group, key_range): (GroupId, KeyRange)| {
         of_shard(group, async move {
             let (replica, _) = node.router.replica(group, node.epoch())?;
-            let pinned = replica.mark(pin, deadline).await?;
+            let pinned = replica.mark_with(pin, marking, deadline).await?;
             if pinned.key_range.is_some_and(|own| own != key_range) {
                 return Err(Error::Unavailable("it is being split".into()));
             }
@@ -121,4 +133,43 @@ pub(in crate::node) async fn read_pin(node: &Node, request: ReadPinPart) -> Resu
     let chunk = node.host.throttled(read).await.map_err(unavailable)?;
     check_whole(node)?;
     Ok([&chunk.header()[..], &chunk.body].concat().into())
+}
+
+/// Reads a pinned state on a blocking thread.
+async fn inspect<T: Send + 'static>(
+    node: &Node,
+    Pinned { pin, group, index }: Pinned,
+    read: impl FnOnce(&ShardView, AnyShard) -> Result<T, Fatal> + Send + 'static,
+) -> Result<T, Error> {
+    let view = pinned(node, group, pin, index).await?.view();
+    let shard = AnyShard::new(group, node.router.require_map()?.partitioner());
+    let found =
+        spawn_blocking(move || read(&view, shard)).await.map_err(unavailable)?.map_err(unavailable)?;
+    check_whole(node).map(|()| found)
+}
+
+pub(in crate::node) async fn summarize(
+    node: &Node,
+    SummarizePin(at, arc): SummarizePin,
+) -> Result<Summary, Error> {
+    inspect(node, at, move |view, shard| Summary::read(view, shard, arc)).await
+}
+
+pub(in crate::node) async fn get_pinned(
+    node: &Node,
+    GetPinned(at, keys): GetPinned,
+) -> Result<Vec<Bytes>, Error> {
+    let read = move |view: &ShardView, _| {
+        let (mut values, mut bytes) = (Vec::new(), 0);
+        for key in &keys {
+            let value = view.get(key)?.unwrap_or_default();
+            bytes += value.len();
+            values.push(value);
+            if bytes >= PINNED_VALUES_BYTES {
+                break;
+            }
+        }
+        Ok(values)
+    };
+    inspect(node, at, read).await
 }

@@ -25,6 +25,7 @@ use super::{
     plans, restore, schedule,
     settings::{self, tokens, version},
     splits::{self, SplitPosition},
+    standby,
     state::{Coordinator, not_bootstrapped},
     verifier, zone,
 };
@@ -41,6 +42,7 @@ use crate::cluster::{
             ActiveWorker, AddCoordinator, DrainWorker, GetCluster, GetCoordinators, GetStanding, Join,
             ListWorkers, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
         },
+        deltas::{GetStandby, OrderStandby},
         heartbeat::{Heartbeat, HeartbeatAck},
         load::GetLoad,
         merge::MergeShards,
@@ -123,6 +125,8 @@ pub(in crate::node) async fn handle(
         },
         RepairMap(repair_map) => propose(&group, &Command::Mend(repair_map), deadline).await?.into_result(),
         AdvanceRestore(request) => restore::advance(coordinator, &group, request, deadline).await,
+        OrderStandby(OrderStandby(order)) => Box::pin(standby::order(coordinator, &group, order, deadline)).await,
+        GetStandby(_) => group.read_barrier(deadline).await.map(|_| standby::state(coordinator)),
         AdoptSettings(offer) => restore::adopt_settings(coordinator, &group, offer, deadline).await,
         WithOptions<GetSettings>(_) => {
             group.read_barrier(deadline).await?;

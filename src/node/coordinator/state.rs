@@ -56,6 +56,7 @@ pub(crate) struct Coordinator {
     /// Why this leader's last pruning of backups has failed.
     pub(super) prune_error: Mutex<Option<String>>,
     pub(super) backup_knowledge: super::backup_report::Knowledge,
+    pub(in crate::node) continuity: super::delta_report::Continuity,
     /// Wakes the verifier.
     pub(super) verification_started: Notify,
     /// Observations of the other nodes, while this coordinator leads.
@@ -86,6 +87,7 @@ impl Coordinator {
             destinations: Destinations::new(node.router.clone()),
             prune_error: Mutex::default(),
             backup_knowledge: Default::default(),
+            continuity: Default::default(),
             node,
             readiness: Readiness::default(),
             tasks: Tasks::new("coordinator"),

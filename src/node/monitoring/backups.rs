@@ -11,7 +11,9 @@ use quoring_api::bodies::{backups::ScheduleStatus, diagnosis::Finding};
 use super::faults::own;
 use crate::{
     cluster::diagnosis::{
-        kinds::{BACKUP_FAILED, BACKUP_KEY_CHANGED, BACKUP_OVERDUE, BACKUPS_FOREIGN, BACKUPS_LOST},
+        kinds::{
+            BACKUP_FAILED, BACKUP_GAP, BACKUP_KEY_CHANGED, BACKUP_OVERDUE, BACKUPS_FOREIGN, BACKUPS_LOST,
+        },
         words,
     },
     node::{
@@ -26,7 +28,10 @@ const RETRY: &str = "check the destination, and fix any other findings; then wai
                      `quoring backup schedule --now`";
 
 fn status(roles: &Roles) -> (ScheduleStatus, Arc<Report>) {
-    let leader = roles.coordinator.as_ref().filter(|coordinator| coordinator.led_group().is_ok());
+    // The schedule of a standby is paused as a matter of course.
+    let is_standby = roles.node.router.map().is_some_and(|map| map.is_standby());
+    let leader =
+        roles.coordinator.as_ref().filter(|coordinator| coordinator.led_group().is_ok() && !is_standby);
     leader.map(|leader| (schedule::status(leader), schedule::report(leader))).unwrap_or_default()
 }
 
@@ -42,6 +47,7 @@ pub(super) fn update_gauges(roles: &Roles) {
     gauge!(name::BACKUP_OLDEST_TIMESTAMP_SECONDS).set(since_epoch(status.restorable_since.as_ref()));
     gauge!(name::BACKUP_FAILED).set(f64::from(failure(&status).is_some()));
     gauge!(name::BACKUP_OVERDUE).set(f64::from(delay(&status).is_some()));
+    gauge!(name::BACKUP_GAP).set(f64::from(gap_in_deltas(roles, &status).is_some()));
     gauge!(name::BACKUPS_LOST).set(report.gaps.len() as f64);
     gauge!(name::BACKUP_KEY_CHANGED).set(f64::from(report.changed_key.is_some()));
     gauge!(name::BACKUPS_FOREIGN).set(report.foreign.len() as f64);
@@ -52,6 +58,7 @@ pub(super) fn findings(roles: &Roles) -> Vec<Finding> {
     let all = [
         (BACKUP_FAILED, failure(&status)),
         (BACKUP_OVERDUE, delay(&status)),
+        (BACKUP_GAP, gap_in_deltas(roles, &status)),
         (BACKUPS_LOST, gap(&report)),
         (BACKUP_KEY_CHANGED, changed_key(&report)),
         (BACKUPS_FOREIGN, foreign(&report)),
@@ -95,6 +102,19 @@ fn delay(status: &ScheduleStatus) -> Option<(String, String)> {
         None => "there is no good one".to_owned(),
     };
     status.overdue.then(|| (format!("the scheduled backup to {to} is overdue, and {last}"), RETRY.to_owned()))
+}
+
+fn gap_in_deltas(roles: &Roles, status: &ScheduleStatus) -> Option<(String, String)> {
+    let gap = roles.coordinator.as_ref()?.continuity.known()?.gap?;
+    let reach = match status.last_good_age_seconds {
+        Some(age) => format!(
+            "the newest moment that can be restored is {} old",
+            words::duration(Duration::from_secs(age))
+        ),
+        None => "no moment can be restored".to_owned(),
+    };
+    let remedy = "wait for the backup that has begun to close the gap; to see how far it is, run `quoring backup list`";
+    Some((format!("the continuous backups have a gap, so {reach}: {}", gap.why), remedy.into()))
 }
 
 fn gap(Report { to, gaps, damaged, .. }: &Report) -> Option<(String, String)> {

@@ -69,7 +69,7 @@ fn other_coordinators(roles: &Roles) -> String {
 }
 
 pub(in crate::node) fn present(roles: &Roles) -> Vec<Finding> {
-    let unready = roles.ready().err().map(|reason| of_unreadiness(roles, &reason));
+    let unready = roles.sound().err().map(|reason| of_unreadiness(roles, &reason));
     [unready, of_full_disk(roles), of_start_obstacle(roles), of_jobs(roles)].into_iter().flatten().collect()
 }
 

@@ -45,6 +45,7 @@ pub(in crate::node) fn update(roles: &Roles, tls: Option<&Tls>) {
         let lacks = Knowledge::of(node).lacks;
         update_cluster(with_observed(coordinator, |map, observed| Census::of(map, observed, &lacks)));
     }
+    super::standby::update_gauges(roles);
     gauge!(name::SHARDS_UNSPLITTABLE).set(oversize::count(roles) as f64);
     update_groups(node);
     update_store(node.host.store());

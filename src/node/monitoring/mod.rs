@@ -12,6 +12,7 @@ pub(super) mod readiness;
 pub(super) mod reports;
 pub(super) mod sampler;
 mod samples;
+mod standby;
 pub(super) mod state;
 mod symptoms;
 mod tenants;

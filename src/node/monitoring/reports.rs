@@ -8,6 +8,7 @@ use tokio::time::timeout;
 use super::{
     backups, debug, faults,
     leaders::{self, PeerContacts},
+    standby,
     state::Monitor,
     zones,
 };
@@ -46,11 +47,12 @@ pub(in crate::node) async fn report(roles: &Roles) -> Result<Report, Error> {
     Ok(Report {
         addr: node.advertise.to_string(),
         is_secure: node.links.requires_tls(),
-        is_ready: roles.ready().is_ok(),
+        is_ready: roles.sound().is_ok(),
         vitals,
         findings: [
             faults::present(roles),
             backups::findings(roles),
+            standby::findings(roles),
             zones::findings(roles),
             measured.findings,
         ]

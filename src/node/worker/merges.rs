@@ -8,7 +8,7 @@ use quoring_api::{
     command::{MergeStep, Proposal, Reply, Timestamp},
     error::Error,
     format::ClusterVersion,
-    ids::KeyRange,
+    ids::{GroupId, KeyRange},
 };
 use quoring_core::{
     coordinator::{
@@ -19,6 +19,7 @@ use quoring_core::{
     shard::request::Request,
     shard::{
         AnyShard, births,
+        changed_keys::Inheritance,
         merge::{self, Contents},
     },
     version_epoch,
@@ -32,6 +33,7 @@ use crate::{
         replica::ShardReplica,
         rpc::{
             self, EncodedCall,
+            deltas::ReadInheritance,
             merge::{FillTarget, Filled, FreezeSource, FreezeWithFloor, StartTarget},
             shard::decode_write_reply,
         },
@@ -106,6 +108,14 @@ pub(in crate::node) async fn freeze_without_floor(
         (contents, None) => Ok(contents),
         _ => Err(unavailable("the new shard's leader has not learnt of the new cluster version yet")),
     }
+}
+
+/// Returns the log of changed keys of a shard that this node has frozen. Its later entries only reclaim cells,
+/// which the target does itself.
+pub(in crate::node) async fn inheritance(node: &Node, group: GroupId) -> Result<Inheritance, Error> {
+    let group = replica(node, group)?;
+    let read = move || Inheritance::read(&group.view()?, group.any_shard()).map_err(unavailable);
+    spawn_blocking(read).await.map_err(unavailable)?
 }
 
 async fn read(node: &Node, group: ShardReplica, arc: KeyRange, deadline: Instant) -> Result<Contents, Error> {
@@ -183,15 +193,23 @@ pub(in crate::node) async fn fill(
 
     let began = Instant::now();
     let has_births = target.cluster_version() >= ClusterVersion::BIRTHS;
+    let logs_keys = map.has_continuous_backups();
     let freeze = |source: Source| async move {
         let (leader, order) = (Peer::Node(source.leader), FreezeSource(epoch, source));
         let call =
             if has_births { EncodedCall::new(&FreezeWithFloor(order)) } else { EncodedCall::new(&order) };
         let reply = node.router.call_encoded(&leader, ConnectionClass::Bulk, &call, deadline).await?;
-        match has_births {
-            true => rpc::decode_reply::<FreezeWithFloor>(&reply),
-            false => Ok((rpc::decode_reply::<FreezeSource>(&reply)?, None)),
+        let (contents, floor) = match has_births {
+            true => rpc::decode_reply::<FreezeWithFloor>(&reply)?,
+            false => (rpc::decode_reply::<FreezeSource>(&reply)?, None),
+        };
+        let mut keys = Inheritance::default();
+        if logs_keys {
+            let call = EncodedCall::new(&ReadInheritance(source.group));
+            let reply = node.router.call_encoded(&leader, ConnectionClass::Bulk, &call, deadline).await?;
+            keys = rpc::decode_reply::<ReadInheritance>(&reply)?;
         }
+        Ok::<_, Error>((contents, floor, keys))
     };
     let (of_lower, of_upper) = try_join(freeze(lower), freeze(upper)).await?;
     let (contents, floor) = ((of_lower.0, of_upper.0), of_lower.1.max(of_upper.1));
@@ -203,10 +221,14 @@ pub(in crate::node) async fn fill(
     let key_range = KeyRange { start: lower.key_range.start, end: upper.key_range.end };
     let stops = [(lower, &contents.0), (upper, &contents.1)]
         .map(|(source, it)| (source.key_range, Timestamp(it.time_ms)));
+    let mut inherited = of_lower.2.changes(of_upper.2);
     for proposal in merge::proposals(contents.into(), key_range) {
         if matches!(proposal, Proposal::Merge(MergeStep::Open { .. }))
             && target.cluster_version() >= ClusterVersion::SERVED_TIME
         {
+            for change in inherited.drain(..) {
+                target.propose(Request::ChangedKeys(change).encode(), deadline).await?;
+            }
             target.propose(Request::ResumeSources(stops).encode(), deadline).await?;
         }
         commit(&target, proposal, deadline).await?;

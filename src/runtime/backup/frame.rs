@@ -101,6 +101,8 @@ pub(super) enum Kind {
     Chunk = 0,
     Manifest = 1,
     Index = 2,
+    DeltaSummary = 3,
+    DeltaPiece = 4,
 }
 
 /// Makes and reads the frames of one backup.

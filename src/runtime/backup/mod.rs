@@ -7,6 +7,7 @@
 
 mod checksum;
 pub(crate) mod comparison;
+pub(crate) mod deltas;
 mod error;
 mod frame;
 mod frame_index;

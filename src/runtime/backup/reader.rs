@@ -4,7 +4,7 @@ use std::{mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quoring_api::{
-    ids::{GroupId, KeyRange},
+    ids::{GroupId, KeyRange, PinId},
     partitioner::AnyPartitioner,
 };
 use quoring_core::{
@@ -43,9 +43,54 @@ pub struct Backup {
     to: Option<Vec<u8>>,
     /// What the cursor has passed since the last [`Backup::take_work`], in all layers.
     work: Work,
+    folded: Option<Arc<Folded>>,
+    /// Whether the cursor also gives the cells that are gone, with empty values.
+    shows_removals: bool,
+}
+
+/// The deltas that were [folded](super::deltas::fold) into the first layers.
+pub(super) struct Folded {
+    /// The last delta, and the size of all of them.
+    pub(super) place: Location,
+    pub(super) bytes: u64,
+    pub(super) runs: usize,
+    pub(super) _directory: tempfile::TempDir,
 }
 
 impl Backup {
+    fn of_layers(layers: Vec<Layer>) -> Self {
+        Self {
+            layers,
+            filter: None,
+            from: Vec::new(),
+            to: None,
+            work: Work::default(),
+            folded: None,
+            shows_removals: false,
+        }
+    }
+
+    /// Returns a cursor over the changes in some layers.
+    pub(super) fn of_changes(layers: Vec<Layer>) -> Self {
+        Self { shows_removals: true, ..Self::of_layers(layers) }
+    }
+
+    /// Returns this backup with further layers on top.
+    pub(super) fn under(self, runs: Vec<Layer>, folded: Arc<Folded>) -> Self {
+        Self { folded: Some(folded), ..Self::of_layers([runs, self.layers].concat()) }
+    }
+
+    /// Returns whether deltas were folded into it. The numbers of its cells are then only estimates, until it
+    /// is verified.
+    pub(crate) fn is_folded(&self) -> bool {
+        self.folded.is_some()
+    }
+
+    /// Returns the id of its cut, by which a delta follows it.
+    pub(crate) fn cut(&self) -> PinId {
+        PinId(self.layers[0].codec.salt as u64)
+    }
+
     /// Opens a backup and its bases. It reads their manifests, but not their data.
     pub async fn open(location: &Location, key: Option<&Key>) -> Result<Self, Error> {
         let mut layers = vec![Box::pin(Layer::open(location, key)).await?];
@@ -59,7 +104,7 @@ impl Backup {
             let base = base.map_err(|error| Error::Base(place.clone(), error.into()))?;
             layers.push(base);
         }
-        Ok(Self { layers, filter: None, from: Vec::new(), to: None, work: Work::default() })
+        Ok(Self::of_layers(layers))
     }
 
     /// Returns the table of contents of a backup, whether or not its bases exist.
@@ -75,6 +120,8 @@ impl Backup {
             from: self.from.clone(),
             to: self.to.clone(),
             work: Work::default(),
+            folded: self.folded.clone(),
+            shows_removals: self.shows_removals,
         }
     }
 
@@ -134,7 +181,9 @@ impl Backup {
 
     /// Returns the place and the stored bytes of this backup, then those of its bases.
     pub fn chain(&self) -> Vec<(&Location, u64)> {
-        self.layers.iter().map(|layer| (&layer.source.location, layer.source.length)).collect()
+        let stored = &self.layers[self.folded.as_ref().map_or(0, |folded| folded.runs)..];
+        let stored = stored.iter().map(|layer| (&layer.source.location, layer.source.length));
+        self.folded.iter().map(|folded| (&folded.place, folded.bytes)).chain(stored).collect()
     }
 
     /// Returns the section that has an arc.
@@ -210,7 +259,7 @@ impl Backup {
                 && !arc.contains(keys::read_cell(&key).map_err(damaged)?.position)
             {
                 Box::pin(self.skip_sibling(arc, &key)).await?;
-            } else if !value.is_empty() {
+            } else if !value.is_empty() || self.shows_removals {
                 return Ok(Some((key, value)));
             }
         }
@@ -250,7 +299,7 @@ impl Backup {
     ) -> Result<(), Error> {
         let (partitioner, has_all_cells) = (self.partitioner(), self.full().base.is_none());
         self.layers.iter_mut().for_each(|layer| layer.source.begin_checksum());
-        for section in self.manifest().sections.clone() {
+        for (number, mut section) in self.manifest().sections.clone().into_iter().enumerate() {
             let (mut cells, mut answers) = (0, 0);
             self.seek_cells(section.key_range).await?;
             while let Some((key, value)) = self.next().await? {
@@ -267,6 +316,10 @@ impl Backup {
                 import::check_answer(&key, &value).map_err(damaged)?;
                 pace.after(self.take_work()).await;
                 answers += 1;
+            }
+            if self.is_folded() {
+                section.cells = cells;
+                Arc::make_mut(&mut self.layers[0].manifest).sections[number] = section;
             }
             if (has_all_cells && cells != section.cells) || answers != section.answers {
                 return Err(damaged("a shard does not have what the manifest counts"));

@@ -152,6 +152,35 @@ impl Folder {
         }
     }
 
+    /// Works as [`Self::create`], and no reader or crash sees only a part of the file.
+    pub(super) async fn create_whole(self, name: String, bytes: Bytes) -> Result<(), Failure> {
+        let Self::Directory(path) = self else { return self.create(name, bytes).await };
+        let write = move || {
+            let draft = format!("{name}.draft");
+            create_file(&path, &draft, &bytes)?;
+            fs::rename(path.join(draft), path.join(name))?;
+            File::open(path)?.sync_all()
+        };
+        Ok(spawn_blocking(write).await??)
+    }
+
+    /// Creates the folder durably if it is a missing directory, but not its parent.
+    pub(super) async fn make(&self) -> Result<(), Failure> {
+        let Self::Directory(path) = self.clone() else { return Ok(()) };
+        let make = move || match fs::create_dir(&path) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            made => made.and_then(|()| File::open(path.parent().unwrap_or(&path))?.sync_all()),
+        };
+        Ok(spawn_blocking(make).await??)
+    }
+
+    /// A folder stays if somebody has put a file into it.
+    pub(super) async fn remove_if_empty(&self) {
+        if let Self::Directory(path) = self {
+            let _ = tokio::fs::remove_dir(path).await;
+        }
+    }
+
     /// Removes a file, unless another node has just done so.
     pub(super) async fn remove(&self, name: &str) -> Result<(), Failure> {
         match self {

@@ -10,7 +10,7 @@ use std::{mem, sync::Arc, time::Duration};
 use bytes::Bytes;
 use quoring_api::{
     format,
-    ids::{ClusterId, KeyRange},
+    ids::{ClusterId, KeyRange, PinId},
     partitioner::AnyPartitioner,
 };
 use quoring_core::{
@@ -70,6 +70,18 @@ impl Writer {
     /// The partitioner is an argument because the released [`Head`] cannot name every partitioner.
     pub fn under(
         partitioner: AnyPartitioner,
+        sink: Sink,
+        head: Head,
+        key: Option<&Key>,
+        base: Option<Backup>,
+    ) -> Result<Self, Error> {
+        Self::of_cut(PinId(u64::from_be_bytes(random())), partitioner, sink, head, key, base)
+    }
+
+    /// Works as [`Self::under`]. The salt names a backup's states, so its lower half is the cut's random id.
+    pub(crate) fn of_cut(
+        cut: PinId,
+        partitioner: AnyPartitioner,
         mut sink: Sink,
         head: Head,
         key: Option<&Key>,
@@ -77,8 +89,8 @@ impl Writer {
     ) -> Result<Self, Error> {
         base.iter().try_for_each(|base| Self::check_base(base, head.cluster))?;
         let link = base.as_ref().map(|base| (base.chain()[0].0.to_string(), base.fingerprint()));
-        let codec =
-            Arc::new(Codec::new(u128::from_be_bytes(random()), key, partitioner == AnyPartitioner::Folders));
+        let salt = u128::from(u64::from_be_bytes(random())) << u64::BITS | u128::from(cut.0);
+        let codec = Arc::new(Codec::new(salt, key, partitioner == AnyPartitioner::Folders));
         sink.name(xxh3_64(format!("{} {}", head.cluster, head.id).as_bytes()), codec.salt as u64);
         let mut writer = Self {
             sink,
@@ -155,6 +167,18 @@ impl Writer {
     /// Begins the next shard, of which only the changes follow. The base has its `unchanged` other cells.
     pub(crate) async fn begin_changes(&mut self, key_range: KeyRange, unchanged: u64) -> Result<(), Error> {
         self.begin_section(key_range, Some(unchanged)).await
+    }
+
+    /// Begins a section of a [run](super::deltas::fold), whose cells follow by [`Self::push_cell`].
+    pub(super) async fn begin_run(
+        &mut self,
+        like: &Section,
+        answers: Vec<(Vec<u8>, Bytes)>,
+    ) -> Result<(), Error> {
+        self.begin_section(like.key_range, Some(like.cells)).await?;
+        self.shard.iter_mut().for_each(|(section, _)| section.version = like.version);
+        self.answers = answers;
+        Ok(())
     }
 
     async fn begin_section(&mut self, key_range: KeyRange, unchanged: Option<u64>) -> Result<(), Error> {
@@ -264,7 +288,7 @@ impl Writer {
         self.end_frame(Kind::Index).await
     }
 
-    async fn push_cell(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
+    pub(super) async fn push_cell(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
         self.index.note(key, self.chunk.is_empty().then_some(self.sink.length()));
         self.push(key, value).await
     }

@@ -112,6 +112,16 @@ table! {
         "1 if the last backup failed, or old backups cannot be removed.";
     Gauge BACKUP_OVERDUE = "quoring_backup_overdue"
         "1 if the scheduled backup is overdue, or its schedule is paused.";
+    Gauge BACKUP_GAP = "quoring_backup_gap"
+        "1 if the newest continuous backups cannot be restored, because a gap lies before them.";
+    Gauge STANDBY = "quoring_standby"
+        "1 if the node is not ready only because its cluster is a standby.";
+    Gauge STANDBY_LAG_SECONDS = "quoring_standby_lag_seconds"
+        "The age of the last backup that the standby has taken; 0 except at its coordinators' leader.";
+    Gauge STANDBY_LAGGING = "quoring_standby_lagging"
+        "1 if that age exceeds three of the source's intervals and 15 seconds.";
+    Gauge STANDBY_STOPPED = "quoring_standby_stopped"
+        "1 if the standby's follower cannot read or reach the source's newer backups.";
     Gauge UNCONFIRMED_KEYSPACES = "quoring_unconfirmed_keyspaces"
         "Keyspaces that arose from a certificate's name beside one that is led here, and are not confirmed.";
     Gauge CLIENT_CERTIFICATES_EXPIRING = "quoring_client_certificates_expiring"

@@ -6,6 +6,7 @@ use futures_util::{
     FutureExt as _,
     future::{join, join_all, select_ok},
 };
+use quoring_api::bodies::standby::StandbyStatus;
 use quoring_api::bodies::{backups::ScheduleStatus, diagnosis::Diagnosis};
 use quoring_client::Client;
 use quoring_core::coordinator::{
@@ -93,6 +94,18 @@ impl Launcher {
         let clients: Vec<_> = self.nodes().iter().map(|spec| self.probe(spec)).collect();
         let asked = select_ok(clients.iter().map(|client| client.backup_schedule().boxed())).await;
         asked.ok().map(|(status, _)| status)
+    }
+
+    /// Returns how far the standby is, if the cluster is or was one.
+    pub(crate) async fn standby(&self) -> Option<StandbyStatus> {
+        let clients: Vec<_> = self.nodes().iter().map(|spec| self.probe(spec)).collect();
+        let ask = |client: Client| async move {
+            match client.standby().await {
+                Err(error) if error.is_not_found() => Ok(None),
+                answer => answer.map(Some),
+            }
+        };
+        select_ok(clients.into_iter().map(|client| ask(client).boxed())).await.ok()?.0
     }
 
     /// Returns the diagnosis of the node that has heard from the most others, with the findings that nodes

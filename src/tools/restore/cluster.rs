@@ -94,7 +94,53 @@ pub async fn restore_cluster(
     if begun.done {
         return Ok(false);
     }
-    let (send, loaded) = (&send, Loaded::new(&manifest.sections, begun.loaded));
+    let moves_to = moves_rows.then_some(partitioner);
+    Box::pin(load_cells(backup, Cells::Restored { moves_to, noted_at }, begun.loaded, &send, &report))
+        .await?;
+    // The records come last, because they age from their import on. A later run sends all of them again.
+    if begun.loaded < items {
+        load_answers(backup, moves_rows, &send).await?;
+    }
+    report(cells);
+    send(Upload::Step(Step::Loaded(items))).await?;
+    send(Upload::Step(Step::Open)).await?;
+    Ok(true)
+}
+
+/// How the cells of a backup reach a cluster.
+#[derive(Clone, Copy)]
+pub(super) enum Cells {
+    AsTheyAre,
+    /// They may move to another partitioner, and keyspaces may get a note of the backup's time.
+    Restored {
+        moves_to: Option<AnyPartitioner>,
+        noted_at: Option<Timestamp>,
+    },
+}
+
+impl Cells {
+    fn add(self, chunk: &mut Vec<u8>, key: Bytes, value: &[u8]) -> Result<(), backup::Error> {
+        match self {
+            Self::AsTheyAre => import::put_pair(chunk, &key, value),
+            Self::Restored { moves_to: Some(other), noted_at } => {
+                add_cell(chunk, &moved(&key, other)?, value, noted_at)?
+            }
+            Self::Restored { moves_to: None, noted_at } => add_cell(chunk, &key, value, noted_at)?,
+        }
+        Ok(())
+    }
+}
+
+/// Sends the cells of a backup after the first `recorded` ones, and a checkpoint now and then.
+pub(super) async fn load_cells<T, E: Into<Error>, F: Future<Output = Result<T, E>> + Send + 'static>(
+    backup: &Backup,
+    cells: Cells,
+    recorded: u64,
+    send: &impl Fn(Upload) -> F,
+    report: impl Fn(u64),
+) -> Result<(), Error> {
+    let manifest = backup.manifest();
+    let loaded = Loaded::new(&manifest.sections, recorded);
     report(loaded.total());
     // Under one lock, no progress is shown before its checkpoint.
     let progress = &Mutex::new((loaded, report));
@@ -114,8 +160,7 @@ pub async fn restore_cluster(
                 {
                     read += 1;
                     if read > skipped {
-                        let key = if moves_rows { moved(&key, partitioner)? } else { key };
-                        add_cell(&mut chunk, &key, &value, noted_at)?;
+                        cells.add(&mut chunk, key, &value)?;
                     }
                 }
                 let is_over = chunk.is_empty();
@@ -125,8 +170,8 @@ pub async fn restore_cluster(
                 }
                 let (loaded, report) = &mut *progress.lock().await;
                 if let Some(gapless) = loaded.note(number, pipeline.done) {
-                    if loaded.total() > loaded.recorded + items / CHECKPOINTS {
-                        send(Upload::Step(Step::Loaded(gapless))).await?;
+                    if loaded.total() > loaded.recorded + manifest.cells() / CHECKPOINTS {
+                        send(Upload::Step(Step::Loaded(gapless))).await.map_err(Into::into)?;
                         loaded.recorded = loaded.total();
                     }
                     report(loaded.total());
@@ -140,21 +185,22 @@ pub async fn restore_cluster(
     stream::iter(0..manifest.sections.len())
         .map(Ok)
         .try_for_each_concurrent(MAX_CONCURRENT_SECTIONS, load)
-        .await?;
+        .await
+}
+
+/// Sends all idempotency records of a backup, the oldest first.
+pub(super) async fn load_answers<T, E: Into<Error>, F: Future<Output = Result<T, E>> + Send + 'static>(
+    backup: &mut Backup,
+    moves_rows: bool,
+    send: &impl Fn(Upload) -> F,
+) -> Result<(), Error> {
     let mut pipeline = Pipeline::default();
-    // The records come last, because they age from their import on. A later run sends all of them again.
-    if begun.loaded < items {
-        for ages_ms in answers::passes(backup).await? {
-            for upload in answers::uploads(backup, ages_ms, moves_rows).await? {
-                pipeline.push(cells, send(upload)).await?;
-            }
+    for ages_ms in answers::passes(backup).await? {
+        for upload in answers::uploads(backup, ages_ms, moves_rows).await? {
+            pipeline.push(0, send(upload)).await?;
         }
     }
-    pipeline.drain(0).await?;
-    progress.lock().await.1(cells);
-    send(Upload::Step(Step::Loaded(items))).await?;
-    send(Upload::Step(Step::Open)).await?;
-    Ok(true)
+    pipeline.drain(0).await
 }
 
 /// Adds a cell to a chunk. If the cluster can use the backup's time, the head of a keyspace brings a note of

@@ -7,6 +7,8 @@ mod cluster;
 pub(crate) mod keyspace;
 mod pipeline;
 pub(crate) mod settings;
+#[doc(hidden)]
+pub mod standby;
 pub(crate) mod undo;
 
 pub use self::{cluster::restore_cluster, pipeline::Error};

@@ -29,7 +29,7 @@ pub enum Error {
 /// Requests under way, oldest first. Dropping it cancels them.
 #[derive(Default)]
 pub(super) struct Pipeline {
-    requests: VecDeque<JoinHandle<Result<(u64, Duration), TargetError>>>,
+    requests: VecDeque<JoinHandle<Result<(u64, Duration), Error>>>,
     /// The requests that stay under way while the next one is made.
     depth: usize,
     /// All items before this number are committed.
@@ -38,13 +38,15 @@ pub(super) struct Pipeline {
 
 impl Pipeline {
     /// Starts the request whose items end at the number `end`.
-    pub(super) async fn push<T>(
+    pub(super) async fn push<T, E: Into<Error>>(
         &mut self,
         end: u64,
-        request: impl Future<Output = Result<T, TargetError>> + Send + 'static,
+        request: impl Future<Output = Result<T, E>> + Send + 'static,
     ) -> Result<(), Error> {
         let began = Instant::now();
-        self.requests.push_back(spawn(async move { request.await.map(|_| (end, began.elapsed())) }));
+        self.requests.push_back(spawn(async move {
+            request.await.map(|_| (end, began.elapsed())).map_err(Into::into)
+        }));
         self.drain(self.depth.max(1)).await
     }
 
@@ -77,7 +79,7 @@ mod tests {
             for end in 0..20 {
                 let request = async move {
                     tokio::time::sleep(Duration::from_secs(seconds)).await;
-                    Ok(())
+                    Ok::<_, Error>(())
                 };
                 pipeline.push(end, request).await.unwrap();
             }

@@ -14,6 +14,8 @@ pub mod plans;
 pub mod recovery;
 pub mod settings;
 pub mod shapes;
+#[doc(hidden)]
+pub mod standby;
 pub mod status;
 pub mod tokens;
 pub mod verification;

@@ -71,6 +71,9 @@ impl ClusterVersion {
     /// Leaders have a home, coordinators have zones, and frames between zones are compressed.
     #[doc(hidden)]
     pub const ZONES: Self = Self(14);
+    /// Shards log their changed keys for continuous backups, and a cluster can be a standby.
+    #[doc(hidden)]
+    pub const CONTINUOUS_BACKUPS: Self = Self(14);
 }
 
 /// The versions that this binary supports.

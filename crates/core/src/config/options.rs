@@ -34,6 +34,9 @@ const HOME_OPTION: &str = "home_zones";
 /// The option with the zones of the coordinators. It is no setting, so [`ClusterSettings`] lacks it.
 const COORDINATOR_ZONES_OPTION: &str = "coordinator_zones";
 
+/// The option of a cluster that is or was a standby. Its value is empty.
+const STANDBY_OPTION: &str = "standby";
+
 /// Encoded values by their names: rows of the table, the schedule of backups, unconfirmed keyspaces, and the
 /// zones of the coordinators. In a map, a missing name means the default. In a change of the settings, it
 /// means no change.
@@ -54,6 +57,9 @@ impl ClusterOptions {
             }
             if name == UNCONFIRMED_OPTION {
                 return decode_plain::<Vec<String>>(bytes).ok().map(|_| needed.max(ClusterVersion::BIRTHS));
+            }
+            if name == STANDBY_OPTION {
+                return Some(needed.max(ClusterVersion::CONTINUOUS_BACKUPS));
             }
             if name == COORDINATOR_ZONES_OPTION {
                 let zones = decode_plain::<BTreeMap<NodeId, String>>(bytes);
@@ -98,6 +104,16 @@ impl ClusterOptions {
     #[doc(hidden)]
     pub fn set_coordinator_zones(&mut self, zones: &BTreeMap<NodeId, String>) {
         self.0.insert(COORDINATOR_ZONES_OPTION.to_owned(), encode_plain(zones, &[]));
+    }
+
+    /// Returns whether the cluster's restore is or was that of a standby.
+    #[doc(hidden)]
+    pub fn has_standby(&self) -> bool {
+        self.0.contains_key(STANDBY_OPTION)
+    }
+
+    pub(crate) fn set_standby(&mut self) {
+        self.0.insert(STANDBY_OPTION.to_owned(), Vec::new());
     }
 
     /// Takes over the options of a change, and returns whether any was different.

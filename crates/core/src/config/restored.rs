@@ -27,19 +27,34 @@ impl ClusterSettings {
     /// if the operator has `chosen` it in the file, or has changed it from its default. It also stays if the
     /// cluster version lacks it.
     pub fn restored(&self, backup: &SettingsDocument, chosen: &[&str]) -> Result<Self, InvalidSetting> {
+        self.following(&SettingsDocument::new(), backup, chosen)
+    }
+
+    /// Works as [`Self::restored`], for a standby that has adopted the `earlier` settings of its source. Those
+    /// count as the defaults.
+    #[doc(hidden)]
+    pub fn following(
+        &self,
+        earlier: &SettingsDocument,
+        backup: &SettingsDocument,
+        chosen: &[&str],
+    ) -> Result<Self, InvalidSetting> {
         let (own, defaults) = (self.document(), Self::default().document());
         let open = SETTINGS
             .iter()
             .filter(|setting| setting.rules().is_restored && setting.rules().since <= self.version)
             .map(Setting::name)
-            .filter(|it| !chosen.contains(it) && own[*it] == defaults[*it]);
+            .filter(|it| !chosen.contains(it) && own[*it] == *earlier.get(*it).unwrap_or(&defaults[*it]));
         let patch: SettingsDocument =
             open.filter_map(|name| Some((name.to_owned(), backup.get(name)?.clone()))).collect();
         let mut settings = self.clone();
         if let Some(Ok(partitioner)) = patch.get("partitioner").map(AnyPartitioner::deserialize) {
             settings.partitioner = partitioner;
         }
-        if self.backup_schedule.is_none()
+        let is_of_source = |own: &Schedule| {
+            own.since.is_none() && Some(&own.policy) == BackupPolicy::in_backup(earlier).as_ref()
+        };
+        if self.backup_schedule.as_ref().is_none_or(is_of_source)
             && self.version >= ClusterVersion::SCHEDULES
             && let Some(Ok(written)) = backup.get(SCHEDULE_OPTION).map(BackupSchedule::deserialize)
             && (written.prune != Some(false) || self.version >= ClusterVersion::BIRTHS)

@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, num::NonZeroU64, ops::RangeInclusive};
 use quoring_api::{
     bodies::backups::BackupSchedule,
     command::Timestamp,
+    format::ClusterVersion,
     units::{format_duration_ms, parse_duration_ms},
 };
 use serde::{Deserialize, Serialize};
@@ -23,6 +24,13 @@ const SCHEDULE_TIMES_MS: RangeInclusive<u64> = 1_000..=3_650 * DAY_MS;
 
 /// The longest `every` that allows any `keep`, for trying a schedule out.
 const TRIAL_INTERVAL_MS: u64 = 60_000;
+
+/// A schedule with a shorter `every` is continuous.
+const CONTINUOUS_BELOW_MS: u64 = 60_000;
+
+/// The ordinary backups of a continuous schedule within `keep`: two chains. They are at most an hour apart.
+const ORDINARY_BACKUPS_KEPT: u64 = 48;
+const MAX_ORDINARY_INTERVAL_MS: u64 = 3_600_000;
 
 /// What an operator asks of the scheduled backups. [`BackupSchedule`] describes the fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,6 +134,28 @@ impl BackupPolicy {
             bytes_per_second: written.bytes_per_second,
             never_prunes: written.prune == Some(false),
         })
+    }
+
+    /// Returns the policy that a backup's settings record.
+    pub(crate) fn in_backup(settings: &super::SettingsDocument) -> Option<Self> {
+        Self::parse(&BackupSchedule::deserialize(settings.get(SCHEDULE_OPTION)?).ok()?).ok()
+    }
+
+    /// Returns the policy of the full and incremental backups alone.
+    #[doc(hidden)]
+    pub fn ordinary(&self, version: ClusterVersion) -> Self {
+        let mut ordinary = self.clone();
+        if self.every_ms < CONTINUOUS_BELOW_MS && version >= ClusterVersion::CONTINUOUS_BACKUPS {
+            ordinary.every_ms =
+                (self.keep_ms / ORDINARY_BACKUPS_KEPT).clamp(self.every_ms, MAX_ORDINARY_INTERVAL_MS);
+        }
+        ordinary
+    }
+
+    /// Returns whether the schedule writes deltas between its ordinary backups.
+    #[doc(hidden)]
+    pub fn is_continuous(&self, version: ClusterVersion) -> bool {
+        self.ordinary(version).every_ms > self.every_ms
     }
 
     /// Returns the policy as a user writes it.

@@ -8,6 +8,7 @@ pub use super::extended::Extended;
 use super::{
     backups::Job,
     command::{self, Command},
+    standby,
     state::{self, Changed},
 };
 use crate::config::{Settings, WithOptions};
@@ -32,6 +33,8 @@ pub enum AddedCommand {
     },
     /// Records the zone of a coordinator, or that it has none.
     SetCoordinatorZone { node: NodeId, zone: Option<String> },
+    /// Changes the state of a standby.
+    Standby(standby::Order),
 }
 
 impl AddedCommand {
@@ -42,6 +45,7 @@ impl AddedCommand {
             Self::AdoptSettings(..) => ClusterVersion::SERVED_TIME,
             Self::BeginScheduledBackup { .. } => ClusterVersion::SCHEDULES,
             Self::SetCoordinatorZone { .. } => ClusterVersion::ZONES,
+            Self::Standby(_) => ClusterVersion::CONTINUOUS_BACKUPS,
         }
     }
 }
@@ -64,6 +68,7 @@ pub fn apply_logged(
         Err(AddedCommand::SetCoordinatorZone { node, zone }) => {
             state.set_coordinator_zone(*node, zone.as_deref())
         }
+        Err(AddedCommand::Standby(order)) => state.order_standby(order),
     }
 }
 
@@ -96,6 +101,7 @@ mod tests {
                 AddedCommand::SetCoordinatorZone { node: NodeId(2), zone: Some("z".into()) },
                 "03 | 02 | 01 01 'z'",
             ),
+            (AddedCommand::Standby(standby::Order::In(7, standby::Step::Promote)), "04 | 02 07 04"),
         ]);
     }
 }

@@ -23,6 +23,7 @@ use super::{
     verification::runs::Event,
 };
 use crate::{
+    auth::Auth,
     config::{ClusterOptions, Settings},
     quorum::is_majority,
     ring::{
@@ -102,12 +103,7 @@ impl State {
             Ok(reply) => (reply, changed),
             Err(refusal) => {
                 debug_assert!(changed.is_empty(), "a refused command changes nothing: {command:?}");
-                let reply = match refusal {
-                    Refusal::Refused(message) => Reply::Refused(message),
-                    Refusal::NotFound(message) => Reply::NotFound(message),
-                    Refusal::RolledBack(durable_seq) => Reply::RolledBack { durable_seq },
-                };
-                (reply, Changed::default())
+                (refusal.into(), Changed::default())
             }
         }
     }
@@ -225,21 +221,28 @@ impl State {
             .after(backup, step, map.partitioner().stand_in())
             .or_else(|why| refuse(why.to_string()))?;
         if after != before {
+            map.restore = Some(after);
+            bump_epoch(map, changed);
             // The tokens come before any data. A backup without auth does not open a cluster that has it.
             if let Step::Begin { auth, .. } = step
                 && (auth.enabled || !map.auth.enabled)
             {
-                for name in map.auth.tokens.keys().chain(auth.tokens.keys()) {
-                    changed.add(Record::Token(name.clone()));
-                }
-                map.settings_revision += u64::from(map.auth.enabled != auth.enabled);
-                map.auth = auth.clone();
-                self.last_used.clear();
+                self.take_tokens(auth, changed)?;
             }
-            map.restore = Some(after);
-            bump_epoch(map, changed);
         }
-        Ok(Reply::Done { epoch: map.epoch })
+        Ok(Reply::Done { epoch: bootstrapped(&mut self.map)?.epoch })
+    }
+
+    /// Replaces the tokens by those of a backup. The caller raises the epoch.
+    pub(super) fn take_tokens(&mut self, auth: &Auth, changed: &mut Changed) -> Result<(), Refusal> {
+        let map = bootstrapped(&mut self.map)?;
+        for name in map.auth.tokens.keys().chain(auth.tokens.keys()) {
+            changed.add(Record::Token(name.clone()));
+        }
+        map.settings_revision += u64::from(map.auth.enabled != auth.enabled);
+        map.auth = auth.clone();
+        self.last_used.clear();
+        Ok(())
     }
 
     fn ping(

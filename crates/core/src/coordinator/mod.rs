@@ -28,6 +28,8 @@ pub mod settings;
 pub mod silent_zones;
 #[doc(hidden)]
 pub mod split_size;
+#[doc(hidden)]
+pub mod standby;
 pub mod state;
 pub mod status;
 mod tokens;

@@ -14,6 +14,7 @@
 //! 0d position              an operator's split, under `auto_shards`
 //! 0e                       the number of workers at an operator's last merge, under `auto_shards`
 //! 10 number                a backup job
+//! 11                       the state of a standby
 //! ```
 //!
 //! Numbers are big-endian, a store is the 16 bytes of its UUID. Each value is a format byte and
@@ -28,7 +29,7 @@ use quoring_api::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::state::{Record, State};
+use super::state::{Changed, Record, State};
 use crate::{
     auth::Token,
     config::{Settings, WithOptions},
@@ -52,6 +53,7 @@ const MERGES: u8 = 12;
 const MANUAL_SPLIT: u8 = 13;
 const MANUAL_MERGE: u8 = 14;
 const BACKUP: u8 = 0x10;
+const STANDBY: u8 = 0x11;
 
 /// The error for stored records that cannot be decoded: the node must not continue with them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -159,6 +161,13 @@ impl State {
         (record.key(), value)
     }
 
+    /// Works as [`Self::write`], for all that a command has changed.
+    #[doc(hidden)]
+    pub fn write_changed(&self, changed: &Changed) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
+        let standby = changed.has_standby.then(|| (vec![STANDBY], self.standby.as_ref().map(encode)));
+        changed.iter().map(|record| self.write(record)).chain(standby).collect()
+    }
+
     /// Returns the keys and values of all records, for a snapshot.
     pub fn records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
         let map = self.map.iter();
@@ -185,6 +194,7 @@ impl State {
                 let (key, value) = self.write(&record);
                 value.map(|value| (key, value))
             })
+            .chain(self.standby.iter().map(|standby| (vec![STANDBY], encode(standby))))
     }
 
     /// Builds the state from its records, in any order.
@@ -245,6 +255,7 @@ impl State {
                 Some(Record::Backup(number)) => {
                     state.backups.0.insert(number, decode(value)?);
                 }
+                None if key == [STANDBY] => state.standby = Some(decode(value)?),
                 None => return Err(Unreadable(format!("a key of {} bytes is none of ours", key.len()))),
             }
         }

@@ -20,7 +20,7 @@ use quoring_api::{
     ids::{Epoch, GroupId, Incarnation, NodeId, Position, WorkerId},
 };
 
-use super::{backups::Backups, verification::runs::Verification};
+use super::{backups::Backups, command::Reply, standby::Standby, verification::runs::Verification};
 use crate::{
     auth::TokenId,
     config::{ClusterOptions, Schedule, ScheduleMemory, WithOptions},
@@ -92,6 +92,7 @@ pub struct State {
     pub(super) verification: Verification,
     /// The backup jobs.
     pub(super) backups: Backups,
+    pub(super) standby: Option<Standby>,
     /// The last merges, oldest first.
     pub(super) merges: Vec<Merge>,
     /// The empty groups that a restore has replaced, which the workers wipe. A cluster adopts another
@@ -142,31 +143,40 @@ pub enum Record {
 
 /// The records that a command changed, added or removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Changed(BTreeSet<Record>);
+pub struct Changed {
+    records: BTreeSet<Record>,
+    /// The released [`Record`] cannot name the record of a standby.
+    pub(super) has_standby: bool,
+}
 
 impl Changed {
     pub(super) fn add(&mut self, record: Record) {
-        self.0.insert(record);
+        self.records.insert(record);
+    }
+
+    pub(super) fn add_standby(&mut self) {
+        self.has_standby = true;
     }
 
     /// Adds the changes of another command.
     pub fn merge(&mut self, other: Changed) {
-        self.0.extend(other.0);
+        self.records.extend(other.records);
+        self.has_standby |= other.has_standby;
     }
 
     /// Returns whether nothing changed.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.records.is_empty() && !self.has_standby
     }
 
     /// Returns whether the map changed, and with it its epoch.
     pub fn map_changed(&self) -> bool {
-        self.0.contains(&Record::Header)
+        self.records.contains(&Record::Header)
     }
 
     /// Returns the records, in the order of their keys.
     pub fn iter(&self) -> impl Iterator<Item = &Record> {
-        self.0.iter()
+        self.records.iter()
     }
 }
 
@@ -176,6 +186,16 @@ pub(super) enum Refusal {
     NotFound(String),
     /// The worker's store had this durable sequence number before it was rolled back.
     RolledBack(u64),
+}
+
+impl From<Refusal> for Reply {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::Refused(message) => Self::Refused(message),
+            Refusal::NotFound(message) => Self::NotFound(message),
+            Refusal::RolledBack(durable_seq) => Self::RolledBack { durable_seq },
+        }
+    }
 }
 
 pub(super) fn refuse<T>(message: impl Into<String>) -> Result<T, Refusal> {

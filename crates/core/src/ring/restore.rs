@@ -67,6 +67,11 @@ pub enum Refused {
 pub const RESTORING: &str =
     "the cluster serves no data until its restore is complete; if quoring restore does not run, run it";
 
+/// Why a standby serves no data.
+#[doc(hidden)]
+pub const STANDBY: &str =
+    "the cluster is a standby, and serves no data until quoring restore --promote opens it";
+
 impl Restore {
     /// Returns the state after a step with this backup, in a cluster with the partitioner `own`.
     pub fn after(self, backup: u128, step: &Step, own: Partitioner) -> Result<Self, Refused> {

@@ -10,7 +10,7 @@ use quoring_api::{
 use super::{
     AnyShard,
     births::{self, Forgotten},
-    changes, consul, import, keys,
+    changed_keys, changes, consul, import, keys,
     leases::{self, Resume},
     machine::{self, CommandRun},
     merge,
@@ -21,10 +21,13 @@ use super::{
     request::{Extras, Request, Response},
     revision,
     split::{key_range, split},
-    time,
+    standby, time,
     txn::{self, TxnEvent},
     view::{Fatal, Overlay, State, View, Writes},
 };
+
+/// A command that only advances the time.
+const NOTHING: Command = Command { writes: Vec::new(), idempotency_key: None };
 
 /// What a proposal asks of the replica that applies it.
 #[derive(Debug)]
@@ -144,9 +147,16 @@ impl<T: AsRef<str>, B: AsRef<[u8]>> Request<T, B> {
             Self::ResetTime => Response::Plain(Reply::TimeReset(time::reset_time(state, shard, stamp)?)),
             Self::Pin(id) => {
                 effects.push(Effect::Pin(id));
-                let nothing: Command = Command { writes: Vec::new(), idempotency_key: None };
-                Response::Plain(run.apply(state, &nothing, stamp)?)
+                Response::Plain(run.apply(state, &NOTHING, stamp)?)
             }
+            Self::ChangedKeys(change) => {
+                if let changed_keys::Change::Mark(id, _) = change {
+                    effects.push(Effect::Pin(id));
+                }
+                changed_keys::apply(state, shard, change)?;
+                Response::Plain(run.apply(state, &NOTHING, stamp)?)
+            }
+            Self::Follow(follow) => Response::Plain(standby::apply(state, shard, follow, stamp)?),
             Self::Recover { version, key_range: most } => {
                 effects.push(Effect::KeyRange(recover(state, shard, version, most)?));
                 let mut meta = Meta::read(state, shard)?;
@@ -193,7 +203,9 @@ impl<T: AsRef<str>, B: AsRef<[u8]>> Request<T, B> {
             | Self::KeepBirths { .. }
             | Self::Pause(_)
             | Self::Resume(_)
-            | Self::ResumeSources(_) => Manner::Alone,
+            | Self::ResumeSources(_)
+            | Self::ChangedKeys(_)
+            | Self::Follow(_) => Manner::Alone,
         }
     }
 
@@ -207,6 +219,9 @@ impl<T: AsRef<str>, B: AsRef<[u8]>> Request<T, B> {
             Self::Consul(write) => consul::grows(view, shard, write, now),
             Self::Etcd { write, .. } => Ok(write.change.grows()),
             Self::Import(..) => Ok(true),
+            Self::Follow(follow) => {
+                Ok(matches!(follow.part, standby::Part::Cells(_) | standby::Part::Answers(_)))
+            }
             Self::PrepareSplit { at, .. } => Ok(at.is_some()),
             Self::Subscribe { .. }
             | Self::Split(_)
@@ -221,7 +236,8 @@ impl<T: AsRef<str>, B: AsRef<[u8]>> Request<T, B> {
             | Self::KeepBirths { .. }
             | Self::Pause(_)
             | Self::Resume(_)
-            | Self::ResumeSources(_) => Ok(false),
+            | Self::ResumeSources(_)
+            | Self::ChangedKeys(_) => Ok(false),
         }
     }
 }

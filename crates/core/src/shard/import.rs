@@ -144,6 +144,16 @@ pub fn read_cell<'v>(
     Ok((name.position, cell::read(value)?.0))
 }
 
+/// Works as [`read_cell`], for a cell that is empty if it is gone.
+#[doc(hidden)]
+pub fn read_change(partitioner: AnyPartitioner, key: &[u8], value: &[u8]) -> Result<Position, Fatal> {
+    if value.is_empty() {
+        Ok(keys::read_cell(key)?.position)
+    } else {
+        Ok(read_cell(partitioner, key, value)?.0)
+    }
+}
+
 /// Checks an idempotency record of a backup, and returns the positions of its rows under `xxh3`. It does not
 /// have their names, so no other partitioner can place them.
 pub fn check_answer(key: &[u8], value: &[u8]) -> Result<Vec<Position>, Fatal> {
@@ -180,6 +190,22 @@ pub fn is_in_ring_order(record: &[u8]) -> bool {
 /// Returns how old the idempotency record with this key was at its backup, milliseconds.
 pub fn answer_age_ms(key: &[u8]) -> u64 {
     dedup::RECORD_TTL_MS.saturating_sub(key.first_chunk().map_or(0, |left| u64::from_be_bytes(*left)))
+}
+
+/// Returns the key that an idempotency record of a backup has this much later; `None` if it has expired.
+#[doc(hidden)]
+pub fn aged_answer(key: &[u8], passed_ms: u64) -> Option<Vec<u8>> {
+    let (left, rest) = key.split_first_chunk()?;
+    let left_ms = u64::from_be_bytes(*left).checked_sub(passed_ms).filter(|ms| *ms > 0)?;
+    Some([&left_ms.to_be_bytes(), rest].concat())
+}
+
+/// Gives idempotency records of backups new sequence numbers, in the order of this list.
+#[doc(hidden)]
+pub fn renumber_answers(answers: &mut [(Vec<u8>, Bytes)]) {
+    for (number, (key, _)) in (0_u64..).zip(answers) {
+        key.get_mut(8..16).into_iter().for_each(|sequence| sequence.copy_from_slice(&number.to_be_bytes()));
+    }
 }
 
 fn read_answer(key: &[u8], value: &[u8]) -> Result<(u128, dedup::IdempotencyRecord), Fatal> {

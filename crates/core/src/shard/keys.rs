@@ -16,6 +16,10 @@
 //! 0c group                                                the range intents
 //! 0d group table row                                      a pending index entry: an intent, by its name
 //! 0e position table row column                            a name index entry of the shard that begins there
+//! 0f group                                                the counters of the log of changed keys
+//! 0f group 00                                             its marks
+//! 0f group 01 number                                      a record of it
+//! 10 group                                                the last round of a standby
 //! ```
 //!
 //! After a split, two or more shards keep their keys in one space. Keys that contain a position belong to
@@ -53,9 +57,11 @@ const SUBSCRIPTIONS: u8 = 11;
 const RANGE_INTENTS: u8 = 12;
 const PENDING: u8 = 13;
 const PLACED_NAME: u8 = 14;
+const CHANGED_KEYS: u8 = 15;
+const FENCE: u8 = 16;
 
 /// The kinds of keys that start with their shard's group.
-const GROUP_KINDS: [u8; 9] = [
+const GROUP_KINDS: [u8; 11] = [
     META,
     IDEMPOTENCY,
     IDEMPOTENCY_ORDER,
@@ -65,6 +71,8 @@ const GROUP_KINDS: [u8; 9] = [
     SUBSCRIPTIONS,
     RANGE_INTENTS,
     PENDING,
+    CHANGED_KEYS,
+    FENCE,
 ];
 
 /// The keys before this one hold a shard's data. The later ones are derived from it, or wait to become data.
@@ -426,6 +434,26 @@ pub fn read_subscriptions(key: &[u8]) -> Result<&str, Fatal> {
     table.ok_or_else(|| unreadable(key))
 }
 
+pub(super) fn changed_counters(group: GroupId) -> Vec<u8> {
+    group_prefix(CHANGED_KEYS, group, 0)
+}
+
+pub(super) fn changed_marks(group: GroupId) -> Vec<u8> {
+    [changed_counters(group), vec![0]].concat()
+}
+
+pub(super) fn changed_record(group: GroupId, number: u64) -> Vec<u8> {
+    [&changed_counters(group)[..], &[1], &number.to_be_bytes()].concat()
+}
+
+pub(super) fn fence(group: GroupId) -> Vec<u8> {
+    group_prefix(FENCE, group, 0)
+}
+
+pub(super) fn is_idempotency_record_of(key: &[u8], group: GroupId) -> bool {
+    key.strip_prefix(&[IDEMPOTENCY]).is_some_and(|rest| rest.starts_with(&group.0.to_be_bytes()))
+}
+
 /// Returns whether a key is that of a cell in the table of leases, whose name is empty.
 pub fn is_of_leases(key: &[u8]) -> bool {
     key.starts_with(&[CELL, END[0], END[1]])
@@ -460,7 +488,7 @@ pub fn is_of_indexed_cell(key: &[u8]) -> bool {
 /// Returns whether a key is removed soon after it was written, in the ordinary course of things. The pending
 /// index does not count, because ranges scan it, and so need its removed entries to be compacted.
 pub fn is_short_lived(key: &[u8]) -> bool {
-    matches!(key.first(), Some(&(INTENT | COMMIT_RECORD | CHANGE_RECORD | RANGE_INTENTS)))
+    matches!(key.first(), Some(&(INTENT | COMMIT_RECORD | CHANGE_RECORD | RANGE_INTENTS | CHANGED_KEYS)))
 }
 
 /// Returns the key of a row's intent.
@@ -606,7 +634,7 @@ pub(super) enum Kind {
     /// The intent of a row, or the range intents.
     Intent,
     CommitRecord,
-    /// A record of the change log, or the subscriptions of a table.
+    /// A part of the change log or of the log of changed keys, subscriptions, or the round of a standby.
     History,
 }
 
@@ -622,7 +650,7 @@ pub(super) fn kind(key: &[u8]) -> Result<Kind, Fatal> {
         Some(&NAME | &PLACED_NAME | &INDEX_PROGRESS | &PENDING) => Some(Kind::Index),
         Some(&INTENT | &RANGE_INTENTS) => Some(Kind::Intent),
         Some(&COMMIT_RECORD) => Some(Kind::CommitRecord),
-        Some(&CHANGE_RECORD | &SUBSCRIPTIONS) => Some(Kind::History),
+        Some(&CHANGE_RECORD | &SUBSCRIPTIONS | &CHANGED_KEYS | &FENCE) => Some(Kind::History),
         _ => None,
     };
     kind.ok_or_else(|| unreadable(key))

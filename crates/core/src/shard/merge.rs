@@ -12,7 +12,7 @@ use quoring_api::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AnyShard,
+    AnyShard, changed_keys,
     changes::{self, History},
     dedup, etcd,
     import::{Export, Kept, put_pair, take_pair},
@@ -201,6 +201,7 @@ pub fn apply(
             // A jump means that the target may have served, and watchers may have seen its changes.
             if version > meta.version {
                 changes::end_all(state, shard.group, &mut meta)?;
+                changed_keys::end(state, shard.group)?;
                 meta.note_lost_history(stamp.at);
             }
             etcd::jump_to(state, shard, &mut meta, version)?;

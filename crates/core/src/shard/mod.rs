@@ -9,6 +9,8 @@ use quoring_api::{ids::GroupId, partitioner::AnyPartitioner};
 #[doc(hidden)]
 pub mod births;
 pub mod cell;
+#[doc(hidden)]
+pub mod changed_keys;
 pub mod changes;
 pub mod consul;
 pub mod digest;
@@ -34,6 +36,8 @@ pub mod revision;
 #[doc(hidden)]
 pub mod sizes;
 pub mod slot;
+#[doc(hidden)]
+pub mod standby;
 pub mod time;
 pub mod txn;
 pub mod usage;

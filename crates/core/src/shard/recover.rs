@@ -3,7 +3,7 @@
 use quoring_api::{command::Version, ids::KeyRange};
 
 use super::{
-    AnyShard, changes, etcd,
+    AnyShard, changed_keys, changes, etcd,
     meta::Meta,
     view::{Fatal, State},
 };
@@ -23,6 +23,7 @@ pub fn recover(
     etcd::jump_to(state, shard, &mut meta, version)?;
     // Watchers may have seen changes that are lost.
     changes::end_all(state, shard.group, &mut meta)?;
+    changed_keys::end(state, shard.group)?;
     meta.write(state, shard);
     Ok(meta.key_range)
 }

@@ -4,8 +4,8 @@
 //! the child the same counters with its own key range and a copy of all idempotency records. Versions
 //! therefore continue in both halves, and a repeated request finds its record in whichever half has its row
 //! now. Cells, expiry index entries, intents and commit records change owner without being moved. The child
-//! gets a copy of the subscriptions, and its parts of the change log and of the range intents. It builds
-//! its own name index, unless the parent has [prepared](super::names::preparation) one.
+//! gets a copy of the subscriptions and of the changed keys, and its parts of the change log and of the range
+//! intents. It builds its own name index, unless the parent has [prepared](super::names::preparation) one.
 
 use std::ops::ControlFlow;
 
@@ -15,9 +15,10 @@ use quoring_api::{
 };
 
 use super::{
-    AnyShard, changes, keys,
+    AnyShard, changed_keys, changes, keys,
     meta::{Index, Meta, Ranged},
     ranges::{intents, pending},
+    standby,
     view::{Fatal, State, View},
 };
 
@@ -42,6 +43,8 @@ pub fn split(
         let held = intents::held(state, shard.group, &meta)?;
         intents::store(state, split.child, &mut upper, held);
         changes::split(state, (shard.group, split.child), &mut upper, arc)?;
+        changed_keys::split(state, shard.group, split.child)?;
+        standby::split(state, shard.group, split.child)?;
         meta.hand_over_index(&mut upper, split.at);
         upper.count_intents(state)?;
         upper.write(state, child);

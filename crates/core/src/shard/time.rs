@@ -16,7 +16,7 @@
 use quoring_api::command::{EntryTime, Timestamp};
 
 use super::{
-    AnyShard, births, changes, keys,
+    AnyShard, births, changed_keys, changes, keys,
     meta::Meta,
     view::{Fatal, State, View},
 };
@@ -96,6 +96,7 @@ pub fn reset_time(
         births::set_back(state, shard, &mut meta)?;
         // Cells reappear without an event.
         changes::end_all(state, shard.group, &mut meta)?;
+        changed_keys::end(state, shard.group)?;
         if meta.expiry_entries > 0 {
             meta.next_expiry =
                 meta.next_expiry.min(keys::bucket_start(keys::expiry_bucket(meta.expiry_cursor_time)));

@@ -13,6 +13,7 @@ const CHUNK_ROUND_TRIPS: u32 = 4;
 /// A chunk should take no longer, because other transfers wait for it, and a broken connection loses it.
 const MAX_CHUNK_TIME: Duration = Duration::from_millis(500);
 
+#[derive(Clone)]
 pub(crate) struct ChunkSize {
     /// The shortest time that a call to the other node has taken.
     pub(crate) round_trip: Duration,

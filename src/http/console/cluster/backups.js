@@ -18,16 +18,32 @@ export async function refreshBackups() {
 /** The schedule and the last good backup; null while they are unknown. */
 let status = null;
 
+/** How far the cluster is as a standby; null if it is none. */
+let standby = null;
+
 export async function refreshSchedule() {
   status = await poll("/backups/schedule").catch(() => null);
+  // Only a restored cluster has a paused schedule. A browser logs every 404, so other clusters are not asked.
+  standby = status?.paused ? await poll("/cluster/standby").catch(() => null) : null;
+  if (standby?.state === "promoted") standby = null;
 }
 
-export function lastGoodBackup() {
+/** Returns the fact about backups that matters most: the lag of a standby, or else the age of the last one. */
+export function backupFact() {
+  if (!standby) return { "Last good backup": lastGoodBackup() };
+  return { "Standby lag": standby.lag_seconds === null ? "–" : duration(standby.lag_seconds) };
+}
+
+function lastGoodBackup() {
   if (!status) return "–";
   return status.last_good ? `${duration(status.last_good_age_seconds)} ago` : "none";
 }
 
 function summary() {
+  if (standby) {
+    const reach = standby.moment ? ["It has the data as of ", moment(standby.moment), "."] : "It is loading a backup.";
+    return [`This cluster is a standby of ${standby.from}. `, reach, standby.problem && ` It has stopped: ${standby.problem}`];
+  }
   const { schedule, paused, restorable_since: since, unrestorable } = status;
   const pruning = schedule?.prune === false ? ", never pruned" : "";
   const plan = schedule && `every ${schedule.every} to ${schedule.to}, kept for ${schedule.keep}${pruning}`;

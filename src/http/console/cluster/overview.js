@@ -5,7 +5,7 @@ import { h } from "../base/dom.js";
 import { moment, number, size, time, visibleText } from "../base/format.js";
 import { badge, card, empty, facts } from "../base/parts.js";
 import { href } from "../base/route.js";
-import { backupProgress, lastGoodBackup } from "./backups.js";
+import { backupFact, backupProgress } from "./backups.js";
 import { charts } from "./charts.js";
 import { otherFindings, urgentFindings } from "./findings.js";
 import { findings, fresh, isDiagnosed, live, workerName } from "./live.js";
@@ -34,7 +34,7 @@ function totals(cluster) {
     "Reads/s": number(sum("reads_per_second")),
     "Writes/s": number(sum("writes_per_second")),
     "Flushed data": size(sum("bytes")),
-    "Last good backup": lastGoodBackup(),
+    ...backupFact(),
   }));
 }
 

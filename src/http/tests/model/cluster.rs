@@ -10,11 +10,13 @@ use quoring_api::{
 };
 use quoring_core::{
     auth::{Change, Credential, Rejected, Token},
+    coordinator::standby::Standby,
     coordinator::{
         settings::version::Versions,
         status::{Cluster, Coordinators},
         verification::report::Report,
     },
+    ring::restore::Restore,
 };
 use tokio::time::Instant;
 
@@ -27,10 +29,12 @@ use crate::cluster::rpc::{
         ActiveWorker, AddCoordinator, DrainWorker, GetCluster, GetCoordinators, LeaderRpc, ListWorkers,
         MembershipChange, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
     },
+    deltas::StandbyUpload,
     load::GetLoad,
     merge::{MergeShards, Merged},
     names::GetIndexes,
     plans::{DryRun, MakePlan},
+    restore::Upload,
     settings::{GetSettings, GetVersions, RaiseVersion},
     verify::{GetVerification, StartVerification},
 };
@@ -40,7 +44,11 @@ impl Model {
         self.0.lock().seen.as_ref().map(|map| map.auth.enabled)
     }
 
-    pub(crate) async fn import(&self, _: GroupId, _: KeyRange, _: Import, _: Instant) -> Result<(), Error> {
+    pub(crate) async fn upload(&self, _: u128, _: Upload, _: Instant) -> Result<Restore, Error> {
+        unreachable!("the model awaits no restore")
+    }
+
+    pub(crate) async fn follow(&self, _: StandbyUpload, _: Instant) -> Result<Option<Standby>, Error> {
         unreachable!("the model awaits no restore")
     }
 

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quoring_api::{bodies::diagnosis::Severity, error::Error};
+use quoring_api::{bodies::diagnosis::Severity, error::Error, units::parse_time_ms};
 use quoring_core::{
     config::{BackupPolicy, Schedule},
     coordinator::logged::{AddedCommand, AnyCommand},
@@ -15,6 +15,7 @@ use quoring_core::{
         recovery::NUMBER_JUMP,
         state::State,
     },
+    shard::changed_keys::Marking,
 };
 use tokio::time::{Instant, sleep};
 
@@ -26,12 +27,13 @@ use crate::{
         rpc::backup::{ForgetBackup, GetBackups},
     },
     node::{
-        backup::job,
+        backup::{cut::Logging, job},
         coordinator::{backups, group::propose, state::Coordinator},
         events::{changes::Change, own},
     },
     runtime::backup::{
         self, Destination,
+        deltas::{DeltaName, Deltas},
         scheduled::{Stock, Survey},
     },
 };
@@ -43,7 +45,7 @@ pub(super) const SCHEDULE_INTERVAL: Duration = Duration::from_millis(250);
 const SCHEDULE_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time limit for trying or listing a destination. It outlasts the retries of a request to S3.
-const DESTINATION_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const DESTINATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time limit for the removals of one run. The next run continues them.
 const PRUNE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -54,7 +56,25 @@ pub(super) const DESTINATION_SURVEY_INTERVAL: Duration = Duration::from_secs(30)
 /// Requests to S3 cost money, so the files of known backups are inspected only this often, or after a change.
 const S3_INSPECTION_INTERVAL: Duration = Duration::from_secs(3_600);
 
-fn soon() -> Instant {
+/// The longest pause after a failed backup while the deltas have a gap, milliseconds.
+const GAP_RETRY_MS: u64 = 30_000;
+
+/// Returns the schedule of the ordinary backups, which has a longer interval if deltas lie between them.
+pub(super) fn ordinary_schedule(state: &State) -> Option<Schedule> {
+    let schedule = state.backup_schedule()?;
+    Some(Schedule::new(schedule.policy.ordinary(state.map()?.settings.version), schedule.since))
+}
+
+/// Returns how a cut of the schedule lets deltas follow it, if the schedule is continuous.
+pub(super) fn logging(coordinator: &Coordinator, last: Option<DeltaName>) -> Option<Logging> {
+    let state = coordinator.shared.state();
+    let map = state.map()?;
+    state.backup_schedule().filter(|schedule| schedule.policy.is_continuous(map.settings.version))?;
+    let marking = Marking { since: last.map(|last| last.cut), epoch: map.epoch };
+    Some(Logging { marking, turn: coordinator.continuity.turn.clone() })
+}
+
+pub(super) fn soon() -> Instant {
     Instant::now() + SCHEDULE_CALL_TIMEOUT
 }
 
@@ -63,7 +83,7 @@ pub(super) fn survey_of(coordinator: &Coordinator, state: &State, policy: Backup
     let map = state.map().filter(|map| !map.shards.is_empty() && !map.is_restoring())?;
     Some(Survey {
         cluster: map.cluster,
-        policy,
+        policy: policy.ordinary(map.settings.version),
         jobs: state.backups().scheduled().cloned().collect(),
         is_recovered: map.epoch.0 >= NUMBER_JUMP,
         confirmed: state.schedule_memory().confirmed,
@@ -78,7 +98,8 @@ pub(super) async fn while_in_force<T>(
     policy: Option<&BackupPolicy>,
     work: impl Future<Output = T>,
 ) -> Option<T> {
-    let is_in_force = || coordinator.shared.state().backup_schedule().map(|it| it.policy).as_ref() == policy;
+    let is_in_force =
+        || ordinary_schedule(&coordinator.shared.state()).map(|it| it.policy).as_ref() == policy;
     let replaced = async {
         while is_in_force() {
             sleep(SCHEDULE_INTERVAL).await;
@@ -170,7 +191,7 @@ struct Run<'c> {
 impl<'c> Run<'c> {
     fn due(coordinator: &'c Coordinator, survey_at: Instant) -> Option<Self> {
         let (state, now) = (coordinator.shared.state(), coordinator.node.host.clock().now());
-        let schedule = state.backup_schedule().filter(|schedule| schedule.since.is_some())?;
+        let schedule = ordinary_schedule(&state).filter(|schedule| schedule.since.is_some())?;
         // Only a backup of this cluster tells a later restore that the foreign ones do not continue its
         // history.
         let last = state.backups().scheduled().next().and_then(|job| Name::parse(&job.to));
@@ -181,9 +202,15 @@ impl<'c> Run<'c> {
         let is_spoiled = last.is_some_and(|last| {
             report.is_unrestorable(last) && report.damaged.iter().any(|name| name.chain == last.chain)
         });
+        let gap = coordinator.continuity.known().filter(|known| known.gap.is_some());
+        let closes_gap = gap.zip(state.backups().scheduled().next()).is_some_and(|(known, last)| {
+            let rests = last.state == JobState::Failed
+                && parse_time_ms(&last.updated).is_some_and(|at| now.0.abs_diff(at) < GAP_RETRY_MS);
+            !rests && (last.state != JobState::Done || known.gap_follows.as_ref() == Some(&last.id))
+        });
         // A new leader surveys even while its predecessor's job counts as running.
         let due = state.backups().due(&schedule, now);
-        let takes_backup = due.is_some_and(|due| due == now || is_overtaken || is_spoiled);
+        let takes_backup = due.is_some_and(|due| due == now || is_overtaken || is_spoiled || closes_gap);
         let survey = (takes_backup || survey_at <= Instant::now())
             .then(|| survey_of(coordinator, &state, schedule.policy.clone()))??;
         Some(Self { coordinator, schedule, jobs: state.backups().clone(), survey, takes_backup })
@@ -212,7 +239,8 @@ impl<'c> Run<'c> {
         let verifies_bases = is_asked_for || stock.as_ref().zip(name).is_some_and(will_prune);
         let ledger = stock.zip(name).map(|(stock, name)| stock.into_ledger(policy, name));
         let readings = self.survey.readings.clone();
-        let scheduled = ledger.map(|ledger| job::Scheduled { ledger, verifies_bases, readings });
+        let logging = logging(self.coordinator, None);
+        let scheduled = ledger.map(|ledger| job::Scheduled { ledger, verifies_bases, readings, logging });
         let begin = AddedCommand::BeginScheduledBackup { job: job.into(), after, since };
         propose(group, &AnyCommand::Added(begin), soon()).await?.into_result()?;
         let job =
@@ -224,7 +252,7 @@ impl<'c> Run<'c> {
         };
         let is_whole = job.base.is_none() || verifies_bases;
         self.survey.jobs.insert(0, job);
-        if let Some(pruned) = self.while_in_force(Box::pin(self.prune(good, is_whole))).await {
+        if let Some(pruned) = self.while_in_force(Box::pin(self.prune_all(good, is_whole))).await {
             let error = pruned.inspect_err(|error| tracing::warn!(%error, "prune backups")).err();
             *self.coordinator.prune_error.lock() = error.map(|error| error.to_string());
         }
@@ -276,7 +304,8 @@ impl<'c> Run<'c> {
             return Ok(());
         }
         Box::pin(self.verify_chain(&done, good)).await?;
-        self.remove(destination, stock, names).await
+        self.remove(destination, stock, names).await?;
+        Box::pin(self.prune_deltas()).await
     }
 
     /// Returns whether the names in the destination show lost or foreign backups that the report lacks.
@@ -300,6 +329,27 @@ impl<'c> Run<'c> {
             Err(_) => knowledge.enter_failed_survey(),
         }
         surveyed
+    }
+
+    /// Works as [`Self::prune`], and then removes the deltas that precede all ordinary backups.
+    async fn prune_all(&self, good: Name, is_whole: bool) -> Result<(), backup::Error> {
+        let pruned = Box::pin(self.prune(good, is_whole)).await;
+        pruned.and(Box::pin(self.prune_deltas()).await)
+    }
+
+    async fn prune_deltas(&self) -> Result<(), backup::Error> {
+        let (policy, cluster) = (&self.schedule.policy, self.survey.cluster);
+        if policy.never_prunes {
+            return Ok(());
+        }
+        let (to, now) = (policy.to.parse()?, self.coordinator.node.host.clock().now());
+        let prune = async move {
+            let destination = Destination::open(&to).await?;
+            let oldest = destination.backups().await?.into_iter().filter(|name| name.is_of(cluster)).min();
+            let Some(oldest) = oldest else { return Ok(()) };
+            Deltas::of(&destination, oldest.cluster).prune(oldest.begun, now).await
+        };
+        self.coordinator.destinations.step(&policy.to, Instant::now() + PRUNE_TIMEOUT, Box::pin(prune)).await
     }
 
     /// Removes what has expired, now that the backup `good` is done. `is_whole` says whether its job has read

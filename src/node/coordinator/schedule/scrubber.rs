@@ -9,7 +9,9 @@ use quoring_core::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::runs::{DESTINATION_SURVEY_INTERVAL, SCHEDULE_INTERVAL, publish_readings, while_in_force};
+use super::runs::{
+    DESTINATION_SURVEY_INTERVAL, SCHEDULE_INTERVAL, ordinary_schedule, publish_readings, while_in_force,
+};
 use crate::{
     cluster::replica::CoordinatorReplica,
     node::{backup::job, coordinator::state::Coordinator},
@@ -58,7 +60,7 @@ impl Scrubber<'_> {
 
     fn circumstances(&self) -> Option<(BackupPolicy, Circumstances)> {
         let state = self.coordinator.shared.state();
-        let Schedule { policy, since, .. } = state.backup_schedule()?;
+        let Schedule { policy, since, .. } = ordinary_schedule(&state)?;
         let failed = state.backups().scheduled().filter(|job| job.state == JobState::Failed);
         let failed = failed.filter_map(|job| Name::parse(&job.to)).collect();
         Some((policy, Circumstances { now: self.coordinator.node.host.clock().now(), since: since?, failed }))

@@ -1,5 +1,6 @@
 //! The background work of the shards led here. The [runner] runs it, and each other file has its jobs.
 
+mod changed_keys;
 mod datacenters;
 pub(in crate::node) mod failures;
 mod keyspaces;
@@ -51,6 +52,7 @@ pub(super) async fn run(runner: Arc<Runner>) {
                 shard.offer(preparation::PrepareChild::default());
             }
             shard.offer(reclaim::Reclaim);
+            shard.offer(changed_keys::TrimChangedKeys);
         }
     }
 }

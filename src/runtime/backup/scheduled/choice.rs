@@ -15,7 +15,7 @@ use super::{
     label::{Label, follows, public_id},
     listing::{Listed, describe},
 };
-use crate::runtime::backup::{Backup, Error, Key, Location};
+use crate::runtime::backup::{Backup, Error, Key, Location, deltas::Deltas};
 
 /// The number of backups without a label after which a cluster is taken to write none.
 const MAX_UNLABELLED_BACKUPS: usize = 32;
@@ -189,6 +189,12 @@ async fn is_successor(
     for (name, _) in others {
         let opened = Backup::open(&destination.place_of(name), key).await;
         if opened.is_ok_and(|backup| public_id(backup.fingerprint()) == *source) {
+            return true;
+        }
+        let deltas = Deltas::of(destination, name.cluster);
+        if let Ok(Some(newest)) = deltas.newest().await
+            && deltas.open(newest, key).await.is_ok_and(|delta| public_id(delta.fingerprint) == *source)
+        {
             return true;
         }
     }

@@ -39,7 +39,7 @@ const PROBE_TTL_MS: u64 = 600_000;
 pub(super) const MAX_INSPECTIONS_IN_FLIGHT: usize = 16;
 
 /// The most files that are removed at once.
-const MAX_REMOVALS_IN_FLIGHT: usize = 8;
+pub(in crate::runtime::backup) const MAX_REMOVALS_IN_FLIGHT: usize = 8;
 
 /// Returns a policy whose paths do not depend on the working directory.
 pub(crate) fn absolute(mut policy: BackupPolicy) -> BackupPolicy {
@@ -203,7 +203,11 @@ impl Destination {
         self.read_probe(&name).await.and(self.remove_probe(&name, policy).await)
     }
 
-    pub(super) async fn folders(&self) -> Result<Vec<String>, Error> {
+    pub(in crate::runtime::backup) fn folder(&self) -> &Folder {
+        &self.folder
+    }
+
+    pub(in crate::runtime::backup) async fn folders(&self) -> Result<Vec<String>, Error> {
         self.folder.folders().await.map_err(failed("read", &self.location))
     }
 
@@ -212,7 +216,7 @@ impl Destination {
         Ok(self.folders().await?.iter().filter_map(|folder| Name::parse(folder)).collect())
     }
 
-    pub(super) fn place_of(&self, folder: impl ToString) -> Location {
+    pub(crate) fn place_of(&self, folder: impl ToString) -> Location {
         match self.location.clone() {
             Location::Path(path) => Location::Path(path.join(folder.to_string()).components().collect()),
             Location::S3 { bucket, prefix } => Location::S3 {
@@ -278,9 +282,6 @@ async fn remove_backup(folder: &Folder) -> Result<(), Failure> {
         let removals: Vec<_> = some.iter().map(|file| folder.remove(file)).collect();
         try_join_all(removals).await?;
     }
-    if let Folder::Directory(path) = folder {
-        // A folder stays if somebody has put a file into it.
-        let _ = tokio::fs::remove_dir(path).await;
-    }
+    folder.remove_if_empty().await;
     Ok(())
 }

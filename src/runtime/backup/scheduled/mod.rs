@@ -9,6 +9,7 @@ mod scrub;
 mod stock;
 mod survey;
 
+pub(super) use self::destination::MAX_REMOVALS_IN_FLIGHT;
 pub(crate) use self::{
     choice::{Choice, Wanted, choose, has_begun_anew},
     destination::{Destination, absolute, mark_verified, unapplied_schedule},

@@ -356,6 +356,26 @@ impl IndexedMap {
         &self.options
     }
 
+    /// Returns whether the cluster is a standby that does not serve yet.
+    #[doc(hidden)]
+    pub fn is_standby(&self) -> bool {
+        self.is_restoring() && self.options.has_standby()
+    }
+
+    /// Returns whether a schedule runs that needs the shards to log their changed keys.
+    #[doc(hidden)]
+    pub fn has_continuous_backups(&self) -> bool {
+        let running = self.all_settings.backup_schedule.as_ref().filter(|schedule| schedule.since.is_some());
+        running.is_some_and(|schedule| schedule.policy.is_continuous(self.settings.version))
+    }
+
+    /// Returns why the cluster serves no data, if it does not.
+    #[doc(hidden)]
+    pub fn why_closed(&self) -> Option<&'static str> {
+        self.is_restoring()
+            .then(|| if self.is_standby() { super::restore::STANDBY } else { super::restore::RESTORING })
+    }
+
     /// Returns a copy to send or to store.
     pub fn with_options(&self) -> WithOptions<ClusterMap> {
         WithOptions::new(self.map.clone(), self.options.clone())

@@ -241,3 +241,17 @@ fn store(
     }
     queue.make_room(newest)
 }
+
+/// Removes every record of a shard that has served no request.
+pub(super) fn remove_all(state: &mut impl State, shard: AnyShard, meta: &mut Meta) -> Result<(), Fatal> {
+    let mut doomed = Vec::new();
+    for (from, to) in keys::idempotency_records(shard.group) {
+        state.scan(&from, &to, &mut |key, _| {
+            doomed.push(key.to_vec());
+            std::ops::ControlFlow::Continue(())
+        })?;
+    }
+    doomed.into_iter().for_each(|key| state.delete(key));
+    (meta.first_record, meta.records_bytes, meta.next_record_expiry_ms) = (meta.next_record, 0, u64::MAX);
+    Ok(())
+}

@@ -67,5 +67,5 @@ pub use self::{
 pub(crate) use self::{apply::answer, draft::Rules, survey::in_arc};
 pub(super) use self::{
     apply::{Meter, apply},
-    rises::{jump_to, seal_at},
+    rises::{jump_to, note_backups, seal_at},
 };

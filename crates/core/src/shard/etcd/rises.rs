@@ -123,6 +123,21 @@ pub fn backup_note(key: &[u8], encoded: &[u8], at: Timestamp) -> Result<Option<(
     Ok(Some((own_key, cell::encode(&cell::read(encoded)?.0, &layout::encode(&backed_up)))))
 }
 
+/// Gives every keyspace of a standby's shard its [`backup_note`].
+pub(in crate::shard) fn note_backups(
+    cells: &mut Cells<'_, impl State>,
+    shard: AnyShard,
+    at: Timestamp,
+) -> Result<(), Fatal> {
+    for (name, version, head) in survey::heads(cells.state, shard, cells.meta)? {
+        let row = Row::new(shard, &name);
+        let header = Header { version, written_at: at, expires_at: None, content_type: None };
+        let note: BackedUp = (head.revision, at);
+        cells.store(row.position, row.cell(Kind::Backup).0, cell::encode(&header, &layout::encode(&note)))?;
+    }
+    Ok(())
+}
+
 /// Lets the version of a shard jump, unless it is that high already, and raises its keyspaces to it. The
 /// caller writes the counters.
 pub(in crate::shard) fn jump_to(

@@ -45,6 +45,7 @@ use crate::shard::{
     cell::{self, Header},
     cells::Cells,
     meta::Meta,
+    standby,
     view::{Fatal, State, View},
 };
 
@@ -141,7 +142,8 @@ pub(crate) fn pause(
     };
     let is_whole = unserved_ms.is_some();
     // The target of a merge gets the whole time of its copy back at once.
-    if !is_whole || meta.revised.stopped_at.is_none() {
+    // A standby leaves the timers as its source has them.
+    if (!is_whole || meta.revised.stopped_at.is_none()) && !standby::is_following(state, shard, &meta)? {
         prolong(
             state,
             shard,

@@ -83,6 +83,8 @@ codec!(Request<T, B> {
         Step { step, extras: Some(Extras { extension, read: Some(read) }), birth },
     [LATER, 11] (write) Etcd { write, rules: Rules::Wide },
     [LATER, 12] () ExactImports {},
+    [LATER, 13] (change) ChangedKeys(change),
+    [LATER, 14] (follow) Follow(follow),
 });
 
 codec!(Response {

@@ -200,6 +200,7 @@ impl<'a> Borrowed<'a> {
             Request::KeepBirths { .. } => Facts::since(ClusterVersion::BIRTHS),
             Request::PrepareSplit { .. } => Facts::since(ClusterVersion::LARGE_SHARDS),
             Request::ExactImports => Facts::since(ClusterVersion::EXACT_IMPORTS),
+            Request::ChangedKeys(_) | Request::Follow(_) => Facts::since(ClusterVersion::CONTINUOUS_BACKUPS),
         }
     }
 }

@@ -16,11 +16,12 @@ use crate::{
     auth::TokenId,
     shard::{
         births::RecordLimits,
-        consul,
+        changed_keys, consul,
         etcd::{self, Rules},
         leases::{Pause, Resume},
         ranges::{Extension, Found, ReadStep},
         reads,
+        standby::Follow,
     },
 };
 
@@ -67,6 +68,10 @@ pub enum Request<T = String, B = Bytes> {
     Resume(Resume),
     /// Does the same in the target of a merge, for the arc of each source and the time of its last entry.
     ResumeSources([(KeyRange, Timestamp); 2]),
+    /// Changes the log from which continuous backups learn the changed keys.
+    ChangedKeys(changed_keys::Change),
+    /// Gives a shard of a standby a part of a backup.
+    Follow(Follow),
 }
 
 /// A request whose names and values lie in the bytes that it was decoded from.

@@ -4,6 +4,7 @@ mod births;
 mod imports;
 mod revised;
 pub(super) mod ring;
+mod standby;
 
 use std::collections::{BTreeMap, BTreeSet};
 

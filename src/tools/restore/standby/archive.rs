@@ -1,0 +1,223 @@
+//! The backups of a standby's source, in their destination.
+
+use std::path::PathBuf;
+
+use quoring_api::command::Timestamp;
+use quoring_core::coordinator::{
+    backups::chains::Name,
+    standby::{Facts, Order, Point, Standby},
+};
+
+use crate::runtime::backup::{
+    Backup, Destination, Error, Key, Location, Pace,
+    deltas::{self, Delta, DeltaName, Deltas, Origin},
+    scheduled::{Choice, Wanted, choose},
+};
+
+/// The most time from the beginning of a scheduled job to its cut, milliseconds.
+const CUT_DELAY_MS: u64 = 10 * 60_000;
+
+/// A backup whose every byte was checked.
+pub(super) enum Verified {
+    Delta(Delta),
+    Ordinary(Backup),
+}
+
+fn point_of(backup: &Backup) -> Point {
+    let manifest = backup.manifest();
+    let name = backup.chain()[0].0.to_string().rsplit('/').next().unwrap_or_default().to_owned();
+    Point {
+        name,
+        fingerprint: backup.fingerprint(),
+        cut: backup.cut(),
+        at: manifest.head.at,
+        version: manifest.version(),
+    }
+}
+
+impl Verified {
+    pub(super) async fn ordinary(mut backup: Backup) -> Result<Self, Error> {
+        let verified = Box::pin(backup.verify_at(Pace::default(), |_, _| ())).await;
+        verified.map_err(|error| Error::Invalid(format!("{}: {error}", backup.chain()[0].0)))?;
+        Ok(Self::Ordinary(backup))
+    }
+
+    pub(super) fn point(&self) -> Point {
+        match self {
+            Self::Delta(delta) => delta.point(),
+            Self::Ordinary(backup) => point_of(backup),
+        }
+    }
+
+    pub(super) fn facts(&self) -> Option<Facts> {
+        match self {
+            Self::Delta(delta) => {
+                delta.summary.facts.clone().map(|it| Facts { auth: it.0.auth, settings: it.1 })
+            }
+            Self::Ordinary(backup) => Some(Facts {
+                auth: backup.manifest().head.auth.clone(),
+                settings: serde_json::json!(backup.settings()).to_string(),
+            }),
+        }
+    }
+
+    /// Returns the order that binds a cluster to the source of this backup.
+    pub(super) fn begin(&self) -> Order {
+        let settings = self.facts().map(|facts| facts.settings).unwrap_or_default();
+        match self {
+            Self::Delta(it) => {
+                Order::Begin { source: it.summary.cluster, partitioner: it.summary.partitioner, settings }
+            }
+            Self::Ordinary(it) => {
+                Order::Begin { source: it.manifest().head.cluster, partitioner: it.partitioner(), settings }
+            }
+        }
+    }
+}
+
+pub(super) struct Archive {
+    pub(super) from: Location,
+    key_file: Option<PathBuf>,
+    /// The hash of the source's id, once it is known.
+    cluster: Option<u32>,
+    key: Option<Key>,
+    destination: Option<Destination>,
+    deltas: Option<Deltas>,
+}
+
+impl Archive {
+    pub(super) fn new(from: Location, key_file: Option<PathBuf>, cluster: Option<u32>) -> Self {
+        Self { from, key_file, cluster, key: None, destination: None, deltas: None }
+    }
+
+    /// Takes the source that a standby has recorded, and reads the key file, which may have a new key.
+    pub(super) fn follow(&mut self, state: Option<&Standby>) -> Result<(), Error> {
+        if let Some(source) = state.map(|state| Name::tag(state.source))
+            && *self.cluster.get_or_insert(source) != source
+        {
+            return Err(Error::Invalid(format!(
+                "this standby follows the cluster {source:08x}; omit --of-cluster"
+            )));
+        }
+        self.key = self.key_file.as_deref().map(Key::read).transpose()?;
+        Ok(())
+    }
+
+    /// Has the next access connect anew.
+    pub(super) fn close(&mut self) {
+        (self.destination, self.deltas) = (None, None);
+    }
+
+    async fn destination(&mut self) -> Result<Destination, Error> {
+        if let Some(destination) = &self.destination {
+            return Ok(destination.clone());
+        }
+        Ok(self.destination.insert(Box::pin(Destination::open(&self.from)).await?).clone())
+    }
+
+    pub(super) async fn deltas(&mut self) -> Result<Deltas, Error> {
+        let destination = self.destination().await?;
+        let cluster = self.cluster.unwrap_or_default();
+        Ok(self.deltas.get_or_insert_with(|| Deltas::of(&destination, cluster)).clone())
+    }
+
+    /// Returns the names of the source's ordinary backups.
+    async fn names(&mut self) -> Result<Vec<Name>, Error> {
+        let mut names = self.destination().await?.backups().await?;
+        names.retain(|name| self.cluster.is_none_or(|cluster| cluster == name.cluster));
+        Ok(names)
+    }
+
+    /// Fails unless the destination answers, and has backups of the source. An empty mount point has none.
+    pub(super) async fn check(&mut self, state: &Standby) -> Result<(), Error> {
+        if self.names().await?.is_empty() {
+            let source = Name::tag(state.source);
+            return Err(Error::Invalid(format!("{} has no backup of the cluster {source:08x}", self.from)));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn newest_time(&mut self) -> Result<Option<Timestamp>, Error> {
+        let of_ordinary = self.names().await?.into_iter().max().map(|name| name.begun);
+        Ok(self.deltas().await?.newest().await?.map(|name| name.at).max(of_ordinary))
+    }
+
+    async fn ordinary_up_to(&mut self, at: Timestamp) -> Result<Option<Backup>, Error> {
+        let destination = self.destination().await?;
+        let wanted = Wanted { at, key: self.key.as_ref(), cluster: self.cluster, last_good: None };
+        match Box::pin(choose(&destination, &destination.backups().await?, &wanted, |_| ())).await? {
+            Choice::Nothing => Ok(None),
+            Choice::One(place) => match Box::pin(Backup::open(&place, wanted.key)).await {
+                Err(error @ Error::Storage(_)) => Err(error),
+                opened => opened.map(Some).map_err(|error| Error::Invalid(format!("{place}: {error}"))),
+            },
+            Choice::Ambiguous(candidates) => {
+                let clusters: Vec<_> = candidates.iter().filter_map(|it| it.cluster.clone()).collect();
+                let advice = match self.cluster {
+                    Some(_) => "stop the copy of the source's disks, and move its backups away",
+                    None => "choose one with --of-cluster",
+                };
+                Err(Error::Invalid(format!(
+                    "several clusters write to {} ({}); {advice}",
+                    self.from,
+                    clusters.join(", ")
+                )))
+            }
+        }
+    }
+
+    pub(super) async fn newest_ordinary(&mut self) -> Result<Option<Backup>, Error> {
+        self.ordinary_up_to(Timestamp(u64::MAX)).await
+    }
+
+    /// Returns the newest ordinary backup, if it is later than this one.
+    pub(super) async fn ordinary_after(&mut self, point: &Point) -> Result<Option<Backup>, Error> {
+        let is_later = |backup: &Backup| backup.manifest().head.at > point.at && backup.cut() != point.cut;
+        // An older backup is no concern of the standby, even if it is damaged.
+        if !self.names().await?.iter().any(|name| name.begun.0 + CUT_DELAY_MS > point.at.0) {
+            return Ok(None);
+        }
+        Ok(self.newest_ordinary().await?.filter(is_later))
+    }
+
+    pub(super) async fn delta_after(&mut self, origin: Origin) -> Result<Option<Verified>, Error> {
+        let deltas = self.deltas().await?;
+        let Some(name) = Box::pin(deltas.next(origin, self.key.as_ref())).await? else { return Ok(None) };
+        let delta = deltas.open(name, self.key.as_ref()).await?;
+        delta.verify().await.map(|()| Some(Verified::Delta(delta)))
+    }
+
+    /// Opens the very backup that a standby has recorded.
+    pub(super) async fn reopen(&mut self, point: &Point) -> Result<Verified, Error> {
+        // It was verified before it was recorded, and each frame is checked again when it is read.
+        let opened = match DeltaName::parse(&point.name) {
+            Some(name) => Verified::Delta(self.deltas().await?.open(name, self.key.as_ref()).await?),
+            None => {
+                let place = self.destination().await?.place_of(&point.name);
+                Verified::Ordinary(Box::pin(Backup::open(&place, self.key.as_ref())).await?)
+            }
+        };
+        if opened.point() == *point { Ok(opened) } else { Err(replaced(point)) }
+    }
+
+    /// Returns all data as of a backup that a standby has recorded.
+    pub(super) async fn at(&mut self, point: &Point) -> Result<Backup, Error> {
+        if let Verified::Ordinary(backup) = self.reopen(point).await? {
+            return Ok(backup);
+        }
+        let backup = self.up_to(point.at).await?;
+        backup.filter(|backup| backup.fingerprint() == point.fingerprint).ok_or_else(|| replaced(point))
+    }
+
+    /// Returns the newest backup up to a time that no gap separates from its ordinary backup.
+    pub(super) async fn up_to(&mut self, at: Timestamp) -> Result<Option<Backup>, Error> {
+        let Some(base) = self.ordinary_up_to(at).await? else { return Ok(None) };
+        let deltas = Deltas::of(&self.destination().await?, Name::tag(base.manifest().head.cluster));
+        let route = Box::pin(deltas.route(Origin::from(&base), at, self.key.as_ref())).await?;
+        Box::pin(deltas::fold(base, &deltas, &route.names, self.key.as_ref())).await.map(Some)
+    }
+}
+
+fn replaced(point: &Point) -> Error {
+    Error::Invalid(format!("the backup {} can no longer be restored", point.name))
+}

@@ -1,0 +1,291 @@
+//! The follower of a [standby](quoring_core::coordinator::standby). It keeps no state of its own: each turn
+//! begins from what the standby has recorded. This module is not for programs.
+//!
+//! The follower has three ways from one backup to another, and takes the first that is possible:
+//!
+//! 1. It applies a delta that follows the standby's backup.
+//! 2. After a gap, it compares a newer ordinary backup with the standby's, and writes the differences.
+//! 3. At the beginning, or if it cannot read what one of those needs, it clears the shards and loads a backup.
+//!
+//! It verifies each backup before the standby records it as its target.
+
+mod archive;
+mod transfer;
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use futures_util::future::BoxFuture;
+use quoring_api::{command::Timestamp, time::rfc3339};
+use quoring_core::coordinator::standby::{Order, Standby, Step};
+use tokio::time::Instant;
+
+use self::{
+    archive::{Archive, Verified},
+    transfer::Round,
+};
+use super::pipeline::Error;
+use crate::{
+    cluster::rpc::deltas::StandbyUpload,
+    runtime::{
+        backup::{self, Location, deltas::Origin},
+        clock::Clock,
+    },
+};
+
+/// The time between two looks for a new delta.
+pub const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time without a delta after which the follower looks for a gap or an ordinary backup, and between two
+/// such looks. They list much more than a look for the next delta does.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The age up to which an ordinary backup waits for a delta that makes its comparison needless, milliseconds.
+const DELTA_AWAITED_MS: u64 = 60_000;
+
+/// How often in a row the target may be unreadable in a destination that answers, before it counts as lost.
+const MAX_TARGET_FAILURES: u32 = 3;
+
+/// Sends a request to the standby until it is answered. The reply is that of `Router::follow`.
+pub type Link =
+    Arc<dyn Fn(StandbyUpload) -> BoxFuture<'static, Result<Option<Standby>, Error>> + Send + Sync>;
+
+/// The outcome of a turn.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Turn {
+    /// The standby has changed, so the next turn may find more to do.
+    Advanced,
+    /// The destination has nothing newer.
+    Waiting,
+    /// The destination has newer backups, which the standby cannot reach for this reason.
+    Blocked(String),
+    Promoted,
+}
+
+/// Returns the data that a standby would have at a time, for tests to compare it with.
+pub async fn backup_at(from: Location, at: Timestamp) -> Result<Option<backup::Backup>, backup::Error> {
+    Archive::new(from, None, None).up_to(at).await
+}
+
+pub struct Follower {
+    link: Link,
+    archive: Archive,
+    clock: Arc<Clock>,
+    /// Gets a line for each step that takes long.
+    tell: fn(&str),
+    /// The standby as of its last reply; `None` if it has to be asked.
+    state: Option<Standby>,
+    /// The last backup that was verified, so that it need not be read for that again.
+    verified: Option<Verified>,
+    target_failures: u32,
+    searched_at: Option<Instant>,
+    /// Why the last search has found no way on.
+    obstacle: Option<String>,
+}
+
+impl Follower {
+    /// `cluster` is the hash of the source's id, which a destination with several clusters needs.
+    pub fn new(
+        link: Link,
+        from: Location,
+        key_file: Option<PathBuf>,
+        cluster: Option<u32>,
+        clock: Arc<Clock>,
+    ) -> Self {
+        Self {
+            link,
+            archive: Archive::new(from, key_file, cluster),
+            clock,
+            tell: |_| (),
+            state: None,
+            verified: None,
+            target_failures: 0,
+            searched_at: None,
+            obstacle: None,
+        }
+    }
+
+    pub(crate) fn telling(self, tell: fn(&str)) -> Self {
+        Self { tell, ..self }
+    }
+
+    /// Returns the standby as of its last reply.
+    pub fn state(&self) -> Option<&Standby> {
+        self.state.as_ref()
+    }
+
+    /// Asks the standby for its state.
+    pub(crate) async fn look(&mut self) -> Result<Option<&Standby>, Error> {
+        self.state = (self.link)(StandbyUpload::Look).await?;
+        Ok(self.state.as_ref())
+    }
+
+    async fn order(&mut self, order: Order) -> Result<(), Error> {
+        self.state = None;
+        self.state = (self.link)(StandbyUpload::Order(order)).await?;
+        Ok(())
+    }
+
+    /// Has the standby show why the following has stopped, or that it has not.
+    pub async fn report(&mut self, problem: Option<String>) -> Result<(), Error> {
+        let from = self.archive.from.to_string();
+        if self.state.is_none() {
+            self.look().await?;
+        }
+        if self.state.as_ref().is_some_and(|state| (&state.from, &state.problem) != (&from, &problem)) {
+            self.order(Order::Report { from, problem }).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes one step towards the newest backup. A thorough turn searches the whole destination at once.
+    pub async fn turn(&mut self, is_thorough: bool) -> Result<Turn, Error> {
+        let searches = is_thorough || self.searched_at.is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL);
+        if searches {
+            self.searched_at = Some(Instant::now());
+        }
+        if searches || self.state.is_none() {
+            self.look().await?;
+        }
+        let turn = match self.state.clone() {
+            Some(state) if state.is_promoted => return Ok(Turn::Promoted),
+            Some(state) if state.target.is_some() => Box::pin(self.finish(&state)).await,
+            Some(state) if state.reached.is_some() => {
+                Box::pin(self.go_on(&state, searches, is_thorough)).await
+            }
+            state => Box::pin(self.load(state)).await,
+        };
+        match &turn {
+            Ok(Turn::Advanced) => (self.searched_at, self.obstacle) = (Some(Instant::now()), None),
+            Ok(_) => {}
+            Err(_) => {
+                self.state = None;
+                self.archive.close();
+            }
+        }
+        turn
+    }
+
+    /// Ends the following, and opens the cluster. Returns false if another follower has changed the standby
+    /// since the last turn.
+    pub async fn promote(&mut self) -> Result<bool, Error> {
+        let Some(state) = &self.state else { return Ok(false) };
+        self.order(Order::In(state.round, Step::Promote)).await?;
+        if !self.state.as_ref().is_some_and(|state| state.is_promoted) {
+            return Ok(false);
+        }
+        (self.link)(StandbyUpload::Open).await.map(|_| true)
+    }
+
+    /// Returns when the source has last begun or written a backup.
+    pub(crate) async fn last_sign_of_source(&mut self) -> Result<Option<Timestamp>, backup::Error> {
+        self.archive.newest_time().await
+    }
+
+    /// Begins to load the newest ordinary backup into cleared shards.
+    async fn load(&mut self, state: Option<Standby>) -> Result<Turn, Error> {
+        self.archive.follow(state.as_ref())?;
+        let Some(backup) = self.archive.newest_ordinary().await? else { return Ok(Turn::Waiting) };
+        (self.tell)(&format!("loading the backup {}", backup.chain()[0].0));
+        let verified = Verified::ordinary(backup).await?;
+        match state {
+            Some(state) => self.aim(&state, verified, true).await,
+            None => {
+                self.order(verified.begin()).await?;
+                self.report(None).await?;
+                let Some(state) = self.state.clone().filter(|it| it.reached.is_none() && it.target.is_none())
+                else {
+                    return Ok(Turn::Advanced);
+                };
+                self.aim(&state, verified, true).await
+            }
+        }
+    }
+
+    async fn aim(&mut self, state: &Standby, verified: Verified, clears: bool) -> Result<Turn, Error> {
+        let step =
+            Step::Aim { target: verified.point().into(), clears, facts: verified.facts().map(Box::new) };
+        self.verified = Some(verified);
+        self.target_failures = 0;
+        self.order(Order::In(state.round, step)).await.map(|()| Turn::Advanced)
+    }
+
+    /// Chooses the next target of a standby that has a whole backup.
+    async fn go_on(&mut self, state: &Standby, searches: bool, is_thorough: bool) -> Result<Turn, Error> {
+        let Some(reached) = &state.reached else { return Ok(Turn::Waiting) };
+        self.archive.follow(Some(state))?;
+        let origin = Origin::from(reached);
+        let mut obstacle = match self.archive.delta_after(origin).await {
+            Ok(Some(delta)) => return self.aim(state, delta, false).await,
+            Ok(None) => None,
+            Err(error) => Some(error.to_string()),
+        };
+        if !searches {
+            return Ok(obstacle.or_else(|| self.obstacle.clone()).map_or(Turn::Waiting, Turn::Blocked));
+        }
+        self.archive.check(state).await?;
+        if let (None, Some(later)) = (&obstacle, self.archive.deltas().await?.beyond(origin).await?) {
+            // That delta may have been written between the two looks.
+            if let Some(delta) = self.archive.delta_after(origin).await? {
+                return self.aim(state, delta, false).await;
+            }
+            let ends = [reached.at, later.at].map(rfc3339);
+            obstacle = Some(format!("the backups have a gap between {} and {}", ends[0], ends[1]));
+        }
+        let newer = self.archive.ordinary_after(reached).await?;
+        let awaits_delta = |at: Timestamp| {
+            !is_thorough && state.is_continuous() && self.clock.now().0 < at.0 + DELTA_AWAITED_MS
+        };
+        if let Some(backup) = newer.filter(|it| obstacle.is_some() || !awaits_delta(it.manifest().head.at)) {
+            (self.tell)(&format!("comparing the standby with the backup {}", backup.chain()[0].0));
+            return self.aim(state, Verified::ordinary(backup).await?, false).await;
+        }
+        self.obstacle.clone_from(&obstacle);
+        Ok(obstacle.map_or(Turn::Waiting, Turn::Blocked))
+    }
+
+    /// Brings the shards to the recorded target, or gives that target up if it is lost.
+    async fn finish(&mut self, state: &Standby) -> Result<Turn, Error> {
+        if state.is_clearing {
+            self.state = (self.link)(StandbyUpload::Clear(state.round)).await?;
+            return Ok(Turn::Advanced);
+        }
+        self.archive.follow(Some(state))?;
+        let Err(error) = Box::pin(self.transfer(state)).await else {
+            return self.order(Order::In(state.round, Step::Reached)).await.map(|()| Turn::Advanced);
+        };
+        // The shards refuse a round that another follower has ended.
+        if self.look().await?.is_some_and(|now| now.round != state.round) {
+            return Ok(Turn::Advanced);
+        }
+        if matches!(error, Error::Cluster(_)) {
+            return Err(error);
+        }
+        self.archive.close();
+        self.archive.check(state).await?;
+        self.target_failures += 1;
+        if self.target_failures < MAX_TARGET_FAILURES {
+            return Err(error);
+        }
+        (self.tell)(&format!("the standby cannot go on from where it is: {error}"));
+        match Box::pin(self.load(Some(state.clone()))).await? {
+            Turn::Waiting => Err(error),
+            turn => Ok(turn),
+        }
+    }
+
+    async fn transfer(&mut self, state: &Standby) -> Result<(), Error> {
+        let Some(target) = &state.target else { return Ok(()) };
+        let verified = match self.verified.take().filter(|it| it.point() == *target) {
+            Some(verified) => verified,
+            None => self.archive.reopen(target).await?,
+        };
+        let round = Round { link: self.link.clone(), number: state.round };
+        match (verified, &state.reached) {
+            (Verified::Delta(delta), _) => round.apply(delta).await,
+            (Verified::Ordinary(backup), None) => round.load(backup, state.loaded, self.tell).await,
+            (Verified::Ordinary(backup), Some(reached)) => {
+                round.compare(self.archive.at(reached).await?, backup).await
+            }
+        }
+    }
+}
