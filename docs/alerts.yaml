@@ -118,6 +118,30 @@ groups:
           summary: "The scheduled backup of {{ $labels.job }} is overdue, or its schedule is paused."
           runbook: Run `quoring status`, which has the age of the last good backup, and the command that takes the next.
 
+      - alert: QuoringBackupGap
+        expr: max by (job) (quoring_backup_gap) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The newest continuous backups of {{ $labels.job }} cannot be restored, because of a gap."
+          runbook: An ordinary backup closes the gap by itself. `quoring backup list` shows how far it is.
+
+      - alert: QuoringStandbyStopped
+        expr: max by (job) (quoring_standby_stopped) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby {{ $labels.job }} has stopped following its source."
+          runbook: Run `quoring status` at the standby, which names the file. See docs/operations/standby.md#when-it-stops.
+
+      - alert: QuoringStandbyLagging
+        expr: max by (job) (quoring_standby_lagging) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby {{ $labels.job }} falls behind its source."
+          runbook: Check the source's backups, and that `quoring restore --follow` runs. See docs/operations/standby.md.
+
       # The ranges of 15m bridge a change of the leader. `backup schedule --now` ends "overdue" for a while even if its
       # backup fails, so the second part keeps the alert until a backup succeeds.
       - alert: QuoringBackupLongOverdue
@@ -317,7 +341,7 @@ groups:
           runbook: Run `quoring status` at another node, which says whether it runs. If it does, read the error on the Targets page of Prometheus.
 
       - alert: QuoringNodeNotReady
-        expr: quoring_ready == 0
+        expr: quoring_ready == 0 unless quoring_standby == 1
         for: 5m
         labels: {severity: warning}
         annotations:
