@@ -4,8 +4,8 @@
 use std::sync::LazyLock;
 
 use super::{
-    Rpc, auth, backup, coordinator, load, merge, monitoring, names, node, plans, recovery, restore, settings,
-    shard, verify, watch,
+    Rpc, auth, backup, coordinator, deltas, load, merge, monitoring, names, node, plans, recovery, restore,
+    settings, shard, verify, watch,
 };
 pub(super) use crate::fuzz::codec::Parser;
 use crate::fuzz::{Target, codec};

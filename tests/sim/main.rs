@@ -85,6 +85,7 @@ mod spec;
 mod split_copies;
 mod stale_copies;
 mod stale_maps;
+mod standby;
 mod torn_writes;
 mod transactions;
 mod truthful_answers;

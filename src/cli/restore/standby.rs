@@ -121,10 +121,9 @@ pub(super) async fn promote(mut follower: Follower, is_confirmed: bool) -> Resul
         let Some(state) = follower.state().cloned() else { continue };
         let Some(reached) = &state.reached else { continue };
         if !is_agreed && !state.is_promoted {
-            let risk = match &obstacle {
-                Some(why) => Some(format!("the standby can reach only {}: {why}", rfc3339(reached.at))),
-                None => None,
-            };
+            let risk = obstacle
+                .as_ref()
+                .map(|why| format!("the standby can reach only {}: {why}", rfc3339(reached.at)));
             let risks: Vec<_> =
                 risk.into_iter().chain(life_of_source(&mut follower, &state, is_confirmed).await).collect();
             agree(&risks, is_confirmed)?;
@@ -198,12 +197,15 @@ async fn life_of_source(follower: &mut Follower, state: &Standby, is_confirmed: 
 }
 
 fn agree(risks: &[String], is_confirmed: bool) -> Result<(), Failure> {
-    risks.iter().for_each(|risk| warn(risk));
-    if risks.is_empty() || is_confirmed {
-        return Ok(());
+    let terminal = question::terminal();
+    if is_confirmed || terminal.is_some() {
+        risks.iter().for_each(|risk| warn(risk));
     }
     let question = "The source's later writes will be missing here, and nothing stops the source. Promote?";
-    if question::terminal().is_some_and(|mut terminal| question::confirms(&mut terminal, question)) {
+    if risks.is_empty()
+        || is_confirmed
+        || terminal.is_some_and(|mut it| question::confirms(&mut it, question))
+    {
         return Ok(());
     }
     Err(failed(format!(

@@ -61,9 +61,9 @@ impl<'c> Changes<'c> {
         let mut found = stream::iter(cut.unread.clone()).map(summarize).buffer_unordered(MAX_SHARDS_READ);
         let mut changes = Self { cut, shards: Vec::new(), follows: Vec::new(), committed: BTreeSet::new() };
         while let Some(shard) = found.try_next().await? {
-            let cuts = shard.1.marks.iter().map(|mark| mark.cut);
+            let cuts = shard.1.marks.iter().map(|mark| mark.cut).take_while(|earlier| *earlier != cut.pin);
             if changes.shards.is_empty() {
-                changes.follows = cuts.clone().take_while(|earlier| *earlier != cut.pin).collect();
+                changes.follows = cuts.clone().collect();
             }
             changes.follows.retain(|earlier| cuts.clone().any(|own| own == *earlier));
             changes.committed.extend(shard.2);

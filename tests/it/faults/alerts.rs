@@ -20,6 +20,7 @@ use super::{
     lost_backups::forge,
     schedules::folder,
     splits::incompressible,
+    standby::Sites,
     verify::{falsify, start_run, until_report},
 };
 use crate::etcd::{
@@ -68,9 +69,37 @@ async fn panels_have_data_and_alerts_fire_at_their_faults() {
 
     let rules = drill.prometheus.get("rules").await.unwrap();
     for rule in items(&rules["groups"]).flat_map(|group| items(&group["rules"])) {
-        assert!(drill.fired.borrow().contains(rule["name"].as_str().unwrap()), "no fault for {rule}");
+        let name = rule["name"].as_str().unwrap();
+        assert!(drill.fired.borrow().contains(name) || OF_TWO_SITES.contains(&name), "no fault for {rule}");
         assert!(rule["annotations"]["runbook"].is_string(), "no runbook for {rule}");
     }
+}
+
+/// The alerts that need a source and its standby.
+const OF_TWO_SITES: [&str; 3] = ["QuoringStandbyLagging", "QuoringStandbyStopped", "QuoringBackupGap"];
+
+#[tokio::test]
+#[ignore = "needs an outside program: .ci/test release"]
+async fn a_standby_raises_alerts_only_at_its_faults() {
+    let sites = Sites::start("alerts-standby", 1).await;
+    let jobs = [("source", &sites.source.ports()[..]), ("standby", &sites.standby.ports())];
+    let Some(prometheus) = Prometheus::start(sites.source.dir.path(), &jobs) else { return };
+    let until_data = async |query: &str| {
+        let has_data = async || prometheus.has_data(query).await?.then_some(()).ok_or("no data".to_owned());
+        eventually(query, HEAL, has_data).await
+    };
+    let fires = async |name| until_data(&format!("ALERTS{{alertname='{name}',alertstate='firing'}}")).await;
+    let mut follower = sites.follow();
+    sites.until_reached(&sites.next_backup().await).await;
+    let alerts = "last_over_time(ALERTS{job='standby',alertname!~'.*AtRisk'}[2s])";
+    until_data(&format!("absent({alerts}) and on () quoring_standby{{job='standby'}} == 1")).await;
+    follower.kill().await.unwrap();
+    fires(OF_TWO_SITES[0]).await;
+    sites.damage_a_delta().await;
+    let _follower = sites.follow();
+    fires(OF_TWO_SITES[1]).await;
+    sites.open_a_gap().await;
+    fires(OF_TWO_SITES[2]).await;
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {

@@ -34,6 +34,7 @@ mod schedules;
 mod shard_load;
 mod sizes;
 mod splits;
+mod standby;
 mod tokens;
 pub(crate) mod verify;
 mod watches;

@@ -47,6 +47,11 @@ impl Cluster {
         Self::prepare(name, spec, Some(private_cluster_permit().await))
     }
 
+    /// Prepares a second cluster for a test that has one. Waiting for a second permit could block all tests.
+    pub(crate) fn beside(name: &str, spec: Spec) -> Self {
+        Self::prepare(name, spec, None)
+    }
+
     /// Starts a cluster in a network, and waits until it is healthy.
     pub(crate) async fn start_in(network: &Network, name: &str, spec: Spec) -> Self {
         let mut cluster = Self::unstarted(name, spec).await;

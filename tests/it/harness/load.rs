@@ -131,15 +131,29 @@ impl Load {
 
     /// Ends the load and checks every key, over all running nodes.
     pub(crate) async fn verify(self, cluster: &Cluster) {
+        self.stop().await.verify(cluster).await;
+    }
+
+    /// Ends the load.
+    pub(crate) async fn stop(self) -> Written {
         self.stop.store(true, Ordering::Relaxed);
         let mut keys = BTreeMap::new();
         for writer in self.writers {
             keys.extend(writer.await.unwrap());
         }
         assert!(!keys.is_empty(), "the load wrote nothing");
+        Written(keys)
+    }
+}
+
+/// What a load that has ended has written.
+pub(crate) struct Written(BTreeMap<String, KeyState>);
+
+impl Written {
+    pub(crate) async fn verify(self, cluster: &Cluster) {
         let nodes: Vec<_> =
             cluster.nodes.iter().filter(|node| node.is_up()).map(|node| node.http()).collect();
-        for (index, (key, key_state)) in keys.iter().enumerate() {
+        for (index, (key, key_state)) in self.0.iter().enumerate() {
             // Every node is a gateway: each key is read from one node, in turn.
             let node = nodes[index % nodes.len()];
             let value = eventually("a key is read", HEAL, async || read(node, key).await).await;

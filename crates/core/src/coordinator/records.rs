@@ -320,6 +320,7 @@ mod tests {
                 verdicts: [(Position(0), Verdict::of(1, 2, &BTreeMap::new()))].into(),
             },
             backups: Backups([(3, (job(), true))].into()),
+            standby: None,
             merges: vec![Merge { epoch: Epoch(5), sources: [GroupId(1), GroupId(2)], into: GroupId(3) }],
             replaced_groups: BTreeSet::new(),
             manual: Manual { splits: [Position(7)].into(), merged_at_workers: Some(4) },

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quoring_api::{
-    command::{Import, Timestamp},
+    command::Timestamp,
     error::Error,
-    ids::{GroupId, KeyRange, NodeId, Position, WorkerId},
+    ids::{GroupId, NodeId, Position, WorkerId},
 };
 use quoring_core::{
     auth::{Change, Credential, Rejected, Token},

@@ -26,6 +26,9 @@ use crate::runtime::backup::{
 /// after that time does, unless two leaders with different clocks have written the two.
 const LINK_CANDIDATES: usize = 4;
 
+/// How far the agreed times of two leaders are taken to differ at most, milliseconds.
+const LEADER_CLOCKS_MS: u64 = 5_000;
+
 /// The folders whose names stay in memory.
 const CACHED_FOLDERS: usize = 3;
 
@@ -227,7 +230,7 @@ impl Deltas {
             let near = self.around(from.at).await?;
             let sides = near.0.split_at(near.1);
             candidates.extend(sides.1.iter().take(LINK_CANDIDATES));
-            let may_be_later = |name: &&DeltaName| name.at.0 + 2 * MAX_CLOCK_SKEW_MS >= from.at.0;
+            let may_be_later = |name: &&DeltaName| name.at.0 + LEADER_CLOCKS_MS >= from.at.0;
             candidates.extend(sides.0.iter().rev().take(LINK_CANDIDATES).filter(may_be_later));
         }
         let mut failure = None;
@@ -278,7 +281,7 @@ impl Deltas {
         let Some(newest) = self.newest().await? else { return Ok(()) };
         let is_needless = |name: &DeltaName| {
             let is_of_wrong_clock = oldest <= now && name.at.0 > now.0 + 2 * MAX_CLOCK_SKEW_MS;
-            name.number < newest.number && (name.at.0 + 2 * MAX_CLOCK_SKEW_MS < oldest.0 || is_of_wrong_clock)
+            name.number < newest.number && (name.at.0 + LEADER_CLOCKS_MS < oldest.0 || is_of_wrong_clock)
         };
         for folder in self.folders().await? {
             let mut files = self.files(folder).await?;

@@ -14,9 +14,6 @@ use crate::runtime::backup::{
     scheduled::{Choice, Wanted, choose},
 };
 
-/// The most time from the beginning of a scheduled job to its cut, milliseconds.
-const CUT_DELAY_MS: u64 = 10 * 60_000;
-
 /// A backup whose every byte was checked.
 pub(super) enum Verified {
     Delta(Delta),
@@ -173,11 +170,12 @@ impl Archive {
     /// Returns the newest ordinary backup, if it is later than this one.
     pub(super) async fn ordinary_after(&mut self, point: &Point) -> Result<Option<Backup>, Error> {
         let is_later = |backup: &Backup| backup.manifest().head.at > point.at && backup.cut() != point.cut;
-        // An older backup is no concern of the standby, even if it is damaged.
-        if !self.names().await?.iter().any(|name| name.begun.0 + CUT_DELAY_MS > point.at.0) {
-            return Ok(None);
+        let begun = self.names().await?.into_iter().max().map(|name| name.begun);
+        match self.newest_ordinary().await {
+            // An older backup is no concern of the standby, even if it is damaged.
+            Err(Error::Invalid(_)) if begun <= Some(point.at) => Ok(None),
+            newest => Ok(newest?.filter(is_later)),
         }
-        Ok(self.newest_ordinary().await?.filter(is_later))
     }
 
     pub(super) async fn delta_after(&mut self, origin: Origin) -> Result<Option<Verified>, Error> {

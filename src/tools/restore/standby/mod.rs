@@ -39,7 +39,7 @@ pub const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// such looks. They list much more than a look for the next delta does.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The age up to which an ordinary backup waits for a delta that makes its comparison needless, milliseconds.
+/// How long a standby awaits a delta before it compares an ordinary backup, which costs more, milliseconds.
 const DELTA_AWAITED_MS: u64 = 60_000;
 
 /// How often in a row the target may be unreadable in a destination that answers, before it counts as lost.
@@ -231,11 +231,10 @@ impl Follower {
             let ends = [reached.at, later.at].map(rfc3339);
             obstacle = Some(format!("the backups have a gap between {} and {}", ends[0], ends[1]));
         }
-        let newer = self.archive.ordinary_after(reached).await?;
-        let awaits_delta = |at: Timestamp| {
-            !is_thorough && state.is_continuous() && self.clock.now().0 < at.0 + DELTA_AWAITED_MS
-        };
-        if let Some(backup) = newer.filter(|it| obstacle.is_some() || !awaits_delta(it.manifest().head.at)) {
+        let is_fresh = state.is_continuous() && self.clock.now().0 < reached.at.0 + DELTA_AWAITED_MS;
+        if (is_thorough || obstacle.is_some() || !is_fresh)
+            && let Some(backup) = self.archive.ordinary_after(reached).await?
+        {
             (self.tell)(&format!("comparing the standby with the backup {}", backup.chain()[0].0));
             return self.aim(state, Verified::ordinary(backup).await?, false).await;
         }

@@ -18,6 +18,7 @@ fn each_failure_of_the_table_has_a_test_of_its_remedy() {
         include_str!("machines.rs"),
         include_str!("nodes.rs"),
         include_str!("../lost_backups.rs"),
+        include_str!("../standby.rs"),
         include_str!("../../etcd/certificates.rs"),
     ]
     .concat();
