@@ -1,4 +1,4 @@
-"""The manifests against the schemas of Kubernetes, and the unit against systemd's own parser."""
+"""The manifests against the schemas of Kubernetes, and the units against systemd's own parser."""
 
 import copy
 import shutil
@@ -11,6 +11,13 @@ import yaml
 from harness import BINARY, MANIFESTS, ROOT, STATEFUL_SET, attempt
 
 KUBERNETES_VERSION = "1.34"
+UNITS = "quoring.service", "quoring-standby.service"
+
+
+def service_of(unit):
+    """Returns the settings of a unit's section [Service]."""
+    section = (ROOT / "deploy" / unit).read_text().partition("[Service]")[2].partition("[Install]")[0]
+    return dict(line.split("=", 1) for line in section.splitlines() if line and not line.startswith("#"))
 
 
 class Files(unittest.TestCase):
@@ -41,16 +48,29 @@ class Files(unittest.TestCase):
         self.assertIn("InaccessiblePaths=-/tmp -/var/tmp", lines)
         self.assertEqual([line for line in lines if line.startswith(("PrivateTmp", "DynamicUser"))], [])
 
+    def test_the_follower_is_confined_like_a_node_but_has_a_place_to_sort(self):
+        node, follower = map(service_of, UNITS)
+        directories = {"StateDirectory", "StateDirectoryMode", "LogsDirectory", "InaccessiblePaths"}
+        command = {"EnvironmentFile", "ExecStart", "RestartPreventExitStatus"}
+        self.assertEqual({key for key in node if node[key] != follower.get(key)}, directories | command)
+        self.assertEqual((follower["PrivateTmp"], follower["Environment"]), ("yes", "TMPDIR=/var/tmp"))
+
+    def test_the_follower_stays_down_after_a_promotion_or_without_arguments(self):
+        follower = service_of("quoring-standby.service")
+        self.assertEqual(follower["RestartPreventExitStatus"], "0 2")
+        self.assertEqual(attempt(BINARY, *follower["ExecStart"].split()[1:-1]).returncode, 2)
+
     @unittest.skipUnless(shutil.which("systemd-analyze"), "NOT RUN: this machine has no systemd-analyze")
-    def test_systemd_accepts_the_unit(self):
-        def complaints(text):
+    def test_systemd_accepts_the_units(self):
+        def complaints(name, text):
             with tempfile.TemporaryDirectory() as directory:
-                unit = Path(directory, "quoring.service")
+                unit = Path(directory, name)
                 unit.write_text(text.replace("/usr/local/bin/quoring", BINARY))
                 # An unknown key is only a warning, and other units of this machine may have some, too.
                 lines = attempt("systemd-analyze", "verify", unit).stderr.splitlines()
                 return [line for line in lines if unit.name in line]
 
-        text = (ROOT / "deploy/quoring.service").read_text()
-        self.assertEqual(complaints(text), [])
-        self.assertNotEqual(complaints(text.replace("RestartSec", "RestartSecs")), [])
+        for name in UNITS:
+            text = (ROOT / "deploy" / name).read_text()
+            self.assertEqual(complaints(name, text), [])
+            self.assertNotEqual(complaints(name, text.replace("RestartSec", "RestartSecs")), [])

@@ -59,6 +59,10 @@ class Packages(unittest.TestCase):
             "share/doc/quoring/examples/cluster.toml",
         ]:
             self.assertGreater(os.path.getsize(prefix / name), 100, name)
+        follower = (prefix / "lib/systemd/system/quoring-standby.service").read_text()
+        self.assertIn(f"ExecStart=/{prefix.relative_to(self.root)}/bin/quoring restore", follower)
+        self.assertIn("#QUORING_STANDBY_OPTIONS=", (self.root / "etc/default/quoring-standby").read_text())
+        self.assertEqual(list(self.root.glob("etc/systemd/system/*/quoring*")), [], "no unit is enabled")
         build = (prefix / "share/doc/quoring/VERSION").read_text().strip()
         self.assertEqual(run(BINARY, "--version").split(" (unoptimised")[0], f"quoring {build}")
         notices = (prefix / "share/doc/quoring/copyright").read_text()
@@ -79,7 +83,7 @@ class Packages(unittest.TestCase):
         options = self.inside("sed s/^#QUORING/QUORING/ /etc/default/quoring >/tmp/o; . /tmp/o; echo $QUORING_OPTIONS")
         self.assertTrue(options.startswith("--listen 10.0.0.1 --peers "), options)
         enabled = "/etc/systemd/system/multi-user.target.wants"
-        self.inside(f"mkdir -p {enabled} && ln -s /usr/lib/systemd/system/quoring.service {enabled}")
+        self.inside(f"mkdir -p {enabled} && ln -s /usr/lib/systemd/system/quoring*.service {enabled}")
         self.inside("dpkg --purge quoring")
         self.assertEqual(self.inside(f"ls {enabled} | grep quoring || true"), "")
         self.assertFalse((self.root / "usr/bin/quoring").exists())
