@@ -50,6 +50,11 @@ class Machines:
         """Cuts a machine's power, and discards its disk."""
         attempt("docker", "rm", "--force", "--volumes", f"{self.name}-{number}")
 
+    def network_of(self, number):
+        """Returns the words before a command that run a program of this machine in the network of that one."""
+        pid = run("docker", "inspect", "--format={{.State.Pid}}", f"{self.name}-{number}")
+        return ["nsenter", f"--net=/proc/{pid}/ns/net"]
+
     def run(self, number, script):
         """Runs a script as root without a terminal, and returns all its output. Every command must succeed."""
         return run("docker", "exec", f"{self.name}-{number}", "bash", "-eo", "pipefail", "-c", f"exec 2>&1\n{script}")
