@@ -96,6 +96,12 @@ pub trait NodeInfo: Send + Sync + 'static {
     /// Returns whether the node can serve; the error is a sentence that says why it cannot.
     fn ready(&self) -> Result<(), String>;
 
+    /// Works as [`Self::ready`], but passes a node of a standby that would serve after a promotion.
+    #[doc(hidden)]
+    fn sound(&self) -> Result<(), String> {
+        self.ready()
+    }
+
     /// Returns whether the node's replicas have caught up since its start, or why not.
     fn caught_up(&self) -> Result<(), String>;
 

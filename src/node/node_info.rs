@@ -43,6 +43,10 @@ impl NodeInfo for LocalNode {
         self.roles.ready().map_err(|reason| reason.to_string())
     }
 
+    fn sound(&self) -> Result<(), String> {
+        self.roles.sound().map_err(|reason| reason.to_string())
+    }
+
     fn caught_up(&self) -> Result<(), String> {
         let since_start = self.caught_up.borrow().clone();
         since_start.and_then(|()| restart::has_states(&self.roles.node)).map_err(|reason| reason.to_string())

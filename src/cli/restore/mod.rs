@@ -56,9 +56,9 @@ use crate::{
 /// The nodes of cluster.toml are started and left running. Start nodes on other machines with --restore, and
 /// name one of them with --server.
 ///
-/// With --follow, the new cluster is a standby: it keeps taking the backups that a schedule writes to FROM, and
-/// serves no data. The command runs until --promote has taken the newest whole backup and opened the cluster.
-/// Both may be interrupted and run again.
+/// With --follow, the new cluster is a standby: it keeps taking the backups that a schedule writes to FROM,
+/// and serves no data. The command runs until --promote has taken the newest whole backup and opened the
+/// cluster. Both may be interrupted and run again.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     quoring restore /backups/monday --config cluster.toml\n  \

@@ -35,7 +35,8 @@ pub(super) struct Source {
     /// '2030-01-31 13:05' (UTC), '2h ago' or now
     #[arg(long, value_name = "TIME", value_parser = time::parse, allow_hyphen_values = true)]
     at: Option<Timestamp>,
-    /// With --at, --follow or --promote: take only the backups of this cluster, as `quoring backup list DEST` shows it
+    /// With --at, --follow or --promote: take only the backups of this cluster, as
+    /// `quoring backup list DEST` shows it
     #[arg(long, value_name = "CLUSTER", requires = "at", value_parser = parse_cluster)]
     of_cluster: Option<u32>,
     /// The file with the backup's encryption key
@@ -120,8 +121,8 @@ impl Source {
     }
 }
 
-/// Adds the deltas up to a time. One that cannot be used is an error, because the operator must decide whether
-/// older data will do.
+/// Adds the deltas up to a time. One that cannot be used is an error, because the operator must decide
+/// whether older data will do.
 async fn add_deltas(
     from: &Location,
     backup: Backup,

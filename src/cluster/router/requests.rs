@@ -199,7 +199,7 @@ impl Router {
         )))
     }
 
-    /// Commits a request in a shard of a cluster that may be closed, and returns whether the shard has taken it.
+    /// Commits a request in a shard of a cluster that may be closed, and returns whether it was taken.
     pub(super) async fn offer(
         &self,
         group: GroupId,

@@ -64,8 +64,8 @@ impl Router {
         if restore.backup != Some(backup)
             && !matches!(upload, Upload::Step(Step::Begin { .. } | Step::Loaded(_)))
         {
-            // The coordinators refuse the step if the backup is not theirs. Otherwise this map is old, and may
-            // have the shards of another partitioner.
+            // The coordinators refuse the step if the backup is not theirs. Otherwise this map is old, and
+            // may have the shards of another partitioner.
             advance(Step::Loaded(0)).await?;
             return Err(not_learnt());
         }

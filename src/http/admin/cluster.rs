@@ -19,7 +19,6 @@ use quoring_api::{
     ids::{GroupId, NodeId, Position, WorkerId},
 };
 use quoring_core::coordinator::command::Operation;
-use quoring_core::ring::restore::STANDBY;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -280,11 +279,7 @@ pub(crate) async fn readyz(call: Call) -> Result<Response, Problem> {
     let node = &call.gateway.node;
     let checked = match call.params()?.get("check")? {
         None | Some("ready") => node.ready().map(|()| Vec::new()),
-        Some("caught-up") => node
-            .ready()
-            .or_else(|why| if why == STANDBY { Ok(()) } else { Err(why) })
-            .and_then(|()| node.caught_up())
-            .map(|()| Vec::new()),
+        Some("caught-up") => node.sound().and_then(|()| node.caught_up()).map(|()| Vec::new()),
         Some("safe-to-stop") => {
             node.can_restart().await.and_then(|()| node.safe_to_stop()).map(|()| node.stop_warnings())
         }

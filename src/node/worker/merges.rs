@@ -110,8 +110,8 @@ pub(in crate::node) async fn freeze_without_floor(
     }
 }
 
-/// Returns the log of changed keys of a shard that this node has frozen. Its later entries only reclaim cells,
-/// which the target does itself.
+/// Returns the log of changed keys of a shard that this node has frozen. Its later entries only reclaim
+/// cells, which the target does itself.
 pub(in crate::node) async fn inheritance(node: &Node, group: GroupId) -> Result<Inheritance, Error> {
     let group = replica(node, group)?;
     let read = move || Inheritance::read(&group.view()?, group.any_shard()).map_err(unavailable);

@@ -7,7 +7,6 @@
 
 mod checksum;
 pub(crate) mod comparison;
-pub(crate) mod deltas;
 mod error;
 mod frame;
 mod frame_index;
@@ -32,7 +31,7 @@ pub(crate) use self::{
     checksum::Checksum,
     error::within,
     pace::{Pace, Pacer, Work},
-    scheduled::{Destination, absolute, unapplied_schedule},
+    scheduled::{Destination, absolute, deltas, unapplied_schedule},
 };
 pub use self::{
     error::Error,

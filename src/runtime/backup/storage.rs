@@ -22,7 +22,7 @@ use super::{
     location::Location,
     s3::Bucket,
 };
-use crate::runtime::tasks::spawn_blocking;
+use crate::runtime::{durable, tasks::spawn_blocking};
 
 /// The size of each part but the last, bytes.
 pub(super) const PART_BYTES: u64 = 4 << 20;
@@ -158,8 +158,7 @@ impl Folder {
         let write = move || {
             let draft = format!("{name}.draft");
             create_file(&path, &draft, &bytes)?;
-            fs::rename(path.join(draft), path.join(name))?;
-            File::open(path)?.sync_all()
+            durable::rename(&path.join(draft), &path.join(name))
         };
         Ok(spawn_blocking(write).await??)
     }

@@ -19,7 +19,7 @@ use quoring_core::{coordinator::standby::Standby, shard::keys};
 use rand::{RngExt as _, rngs::StdRng};
 use tokio::{
     sync::oneshot::{Receiver, error::TryRecvError},
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep_until, timeout},
 };
 
 use super::{
@@ -122,7 +122,7 @@ impl Site<'_> {
                         match follower.turn(promotes).await {
                             Ok(Turn::Advanced) => continue,
                             Ok(_) if promotes && follower.promote().await.is_ok_and(|done| done) => return,
-                            _ => sleep(Duration::from_millis(100)).await,
+                            _ => sleep_until(Instant::now() + Duration::from_millis(100)).await,
                         }
                     }
                 };

@@ -1,7 +1,7 @@
-//! Continuous backups and a standby, with faults on both sides. Every backup, and a standby that is promoted at
-//! any moment, equals the source at one instant.
+//! Continuous backups and a standby, with faults on both sides. Every backup, and a standby that is promoted
+//! at any moment, equals the source at one instant.
 //!
-//! The source runs first, and leaves its destination. Each standby then sees those files appear at their times.
+//! The source runs first, and leaves its destination. Each standby then sees those files appear one by one.
 
 mod follower;
 mod source;

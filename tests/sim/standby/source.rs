@@ -59,7 +59,8 @@ fn time_of(delta: &str) -> Timestamp {
 
 fn schedule(world: &mut World, dir: &Path) -> Result<(), Failure> {
     let mut policy = BackupPolicy::parse(&BackupSchedule::new(format!("file://{}", dir.display()))).unwrap();
-    (policy.every_ms, policy.keep_ms) = (1_000, 48 * ORDINARY_MS);
+    policy.every_ms = 1_000;
+    policy.keep_ms = 48 * ORDINARY_MS;
     let mut all = ClusterSettings::default();
     all.backup_schedule = Some(Schedule::new(policy, Some(Timestamp(0))));
     let map = world.map().unwrap();

@@ -30,8 +30,8 @@ impl ClusterSettings {
         self.following(&SettingsDocument::new(), backup, chosen)
     }
 
-    /// Works as [`Self::restored`], for a standby that has adopted the `earlier` settings of its source. Those
-    /// count as the defaults.
+    /// Works as [`Self::restored`], for a standby that has adopted the `earlier` settings of its source.
+    /// Those count as the defaults.
     #[doc(hidden)]
     pub fn following(
         &self,

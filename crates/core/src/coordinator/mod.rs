@@ -8,6 +8,7 @@ pub mod backups;
 pub mod clock_skew;
 pub mod command;
 mod extended;
+mod following;
 mod joining;
 pub mod leave;
 pub mod load;

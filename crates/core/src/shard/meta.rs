@@ -417,6 +417,11 @@ impl Meta {
         self.version == 0 && self.is_watched()
     }
 
+    /// Returns whether the shard belongs to a standby that is not promoted.
+    pub(super) fn is_following(&self, view: &impl View, group: GroupId) -> Result<bool, Fatal> {
+        Ok(self.version == 0 && view.get(&keys::fence(group))?.is_some())
+    }
+
     /// Returns whether the shard counts [shortenings](shortens). One that does not keeps an older format.
     pub(super) fn counts_shortenings(&self) -> bool {
         self.txn_and_index.index != Index::Off || self.revised.is_on

@@ -2,8 +2,8 @@
 //!
 //! Each request names a [round](crate::coordinator::standby). **A shard refuses every round before the
 //! highest that it has seen.** For example, round 7 writes `a = 1`, the request times out and is repeated,
-//! and round 8 writes `a = 2`. If the first copy arrives after that, it is refused. If round 8 has not touched
-//! the shard, the copy only repeats what the shard has. The seal ends all rounds, as it ends all imports.
+//! and round 8 writes `a = 2`. If the first copy arrives after that, it is refused. If round 8 has not
+//! touched the shard, the copy only repeats what the shard has. The seal ends all rounds.
 
 use std::ops::ControlFlow;
 
@@ -20,7 +20,7 @@ use super::{
     cells::Cells,
     dedup, etcd, import, keys,
     meta::Meta,
-    view::{Fatal, State, View, try_scan},
+    view::{Fatal, State, try_scan},
 };
 
 const FORMAT: u8 = 1;
@@ -54,11 +54,6 @@ struct Fence {
     round: u64,
     /// The key at which this round goes on clearing. Until RocksDB compacts them, removed cells slow a scan.
     cleared_to: Option<Vec<u8>>,
-}
-
-/// Returns whether a shard belongs to a standby that is not promoted.
-pub(super) fn is_following(view: &impl View, shard: AnyShard, meta: &Meta) -> Result<bool, Fatal> {
-    Ok(meta.version == 0 && view.get(&keys::fence(shard.group))?.is_some())
 }
 
 pub(super) fn split(state: &mut (impl State + ?Sized), parent: GroupId, child: GroupId) -> Result<(), Fatal> {

@@ -136,7 +136,7 @@ impl Series<'_> {
         let ended = || Error::Unavailable("the schedule has ended".into());
         let logging = logging(coordinator, self.last).ok_or_else(ended)?;
         let cut = Cut::take_with(router, Some(&logging), Instant::now() + DELTA_CUT_TIMEOUT).await?;
-        // A deposed leader must write no delta, because its next mark would trim the logs past its successor's.
+        // A deposed leader must write no delta: its next mark would trim the logs past its successor's.
         self.group.read_barrier(soon()).await?;
         let mut head = Head::new(String::new(), cut.at, &cut.map);
         head.auth = coordinator.with_map(|map| map.auth.clone())?;

@@ -11,11 +11,12 @@ use quoring_api::command::Timestamp;
 use quoring_core::coordinator::backups::chains::Name;
 
 use super::{
+    deltas::Deltas,
     destination::{Condition, Destination},
     label::{Label, follows, public_id},
     listing::{Listed, describe},
 };
-use crate::runtime::backup::{Backup, Error, Key, Location, deltas::Deltas};
+use crate::runtime::backup::{Backup, Error, Key, Location};
 
 /// The number of backups without a label after which a cluster is taken to write none.
 const MAX_UNLABELLED_BACKUPS: usize = 32;

@@ -39,7 +39,7 @@ const PROBE_TTL_MS: u64 = 600_000;
 pub(super) const MAX_INSPECTIONS_IN_FLIGHT: usize = 16;
 
 /// The most files that are removed at once.
-pub(in crate::runtime::backup) const MAX_REMOVALS_IN_FLIGHT: usize = 8;
+pub(super) const MAX_REMOVALS_IN_FLIGHT: usize = 8;
 
 /// Returns a policy whose paths do not depend on the working directory.
 pub(crate) fn absolute(mut policy: BackupPolicy) -> BackupPolicy {
@@ -203,11 +203,11 @@ impl Destination {
         self.read_probe(&name).await.and(self.remove_probe(&name, policy).await)
     }
 
-    pub(in crate::runtime::backup) fn folder(&self) -> &Folder {
+    pub(super) fn folder(&self) -> &Folder {
         &self.folder
     }
 
-    pub(in crate::runtime::backup) async fn folders(&self) -> Result<Vec<String>, Error> {
+    pub(super) async fn folders(&self) -> Result<Vec<String>, Error> {
         self.folder.folders().await.map_err(failed("read", &self.location))
     }
 

@@ -2,6 +2,7 @@
 //! (docs/internals/decisions/0044-the-destination-is-the-catalog.md).
 
 mod choice;
+pub(crate) mod deltas;
 mod destination;
 mod label;
 mod listing;
@@ -9,7 +10,6 @@ mod scrub;
 mod stock;
 mod survey;
 
-pub(super) use self::destination::MAX_REMOVALS_IN_FLIGHT;
 pub(crate) use self::{
     choice::{Choice, Wanted, choose, has_begun_anew},
     destination::{Destination, absolute, mark_verified, unapplied_schedule},

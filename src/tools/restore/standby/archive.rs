@@ -102,7 +102,8 @@ impl Archive {
 
     /// Has the next access connect anew.
     pub(super) fn close(&mut self) {
-        (self.destination, self.deltas) = (None, None);
+        self.destination = None;
+        self.deltas = None;
     }
 
     async fn destination(&mut self) -> Result<Destination, Error> {

@@ -5,7 +5,7 @@
 //!
 //! 1. It applies a delta that follows the standby's backup.
 //! 2. After a gap, it compares a newer ordinary backup with the standby's, and writes the differences.
-//! 3. At the beginning, or if it cannot read what one of those needs, it clears the shards and loads a backup.
+//! 3. At the beginning, or if it cannot read what those need, it clears the shards and loads a backup.
 //!
 //! It verifies each backup before the standby records it as its target.
 
@@ -14,11 +14,11 @@ mod transfer;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use futures_util::future::BoxFuture;
 use quoring_api::{command::Timestamp, time::rfc3339};
 use quoring_core::coordinator::standby::{Order, Standby, Step};
 use tokio::time::Instant;
 
+pub use self::transfer::Link;
 use self::{
     archive::{Archive, Verified},
     transfer::Round,
@@ -44,10 +44,6 @@ const DELTA_AWAITED_MS: u64 = 60_000;
 
 /// How often in a row the target may be unreadable in a destination that answers, before it counts as lost.
 const MAX_TARGET_FAILURES: u32 = 3;
-
-/// Sends a request to the standby until it is answered. The reply is that of `Router::follow`.
-pub type Link =
-    Arc<dyn Fn(StandbyUpload) -> BoxFuture<'static, Result<Option<Standby>, Error>> + Send + Sync>;
 
 /// The outcome of a turn.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -155,7 +151,10 @@ impl Follower {
             state => Box::pin(self.load(state)).await,
         };
         match &turn {
-            Ok(Turn::Advanced) => (self.searched_at, self.obstacle) = (Some(Instant::now()), None),
+            Ok(Turn::Advanced) => {
+                self.searched_at = Some(Instant::now());
+                self.obstacle = None;
+            }
             Ok(_) => {}
             Err(_) => {
                 self.state = None;

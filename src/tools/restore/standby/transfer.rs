@@ -4,18 +4,20 @@ use std::{
     cmp::Ordering,
     collections::BTreeSet,
     mem,
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
 use futures_util::future::BoxFuture;
 use quoring_api::ids::{KeyRange, Position};
 use quoring_core::{
-    coordinator::standby::{Order, Step},
+    coordinator::standby::{Order, Standby, Step},
     ring::restore,
     shard::import,
 };
 
-use super::Link;
 use crate::{
     cluster::rpc::{deltas::StandbyUpload, restore::Upload},
     runtime::backup::{
@@ -27,6 +29,10 @@ use crate::{
         pipeline::{Error, Pipeline, REQUEST_BYTES},
     },
 };
+
+/// Sends a request to the standby until it is answered. The reply is that of `Router::follow`.
+pub type Link =
+    Arc<dyn Fn(StandbyUpload) -> BoxFuture<'static, Result<Option<Standby>, Error>> + Send + Sync>;
 
 pub(super) struct Round {
     pub(super) link: Link,

@@ -5,9 +5,15 @@ use uuid::Uuid;
 
 use super::*;
 use crate::{
-    coordinator::command::Command,
+    coordinator::{
+        command::{Command, Reply},
+        state::State,
+    },
     fixed_bytes::check_variants,
-    ring::{map::sample, restore},
+    ring::{
+        map::sample,
+        restore::{self, Restore},
+    },
 };
 
 const SOURCE: ClusterId = ClusterId(Uuid::from_u128(7));

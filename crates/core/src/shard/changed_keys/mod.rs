@@ -24,10 +24,9 @@ use quoring_api::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    AnyShard, RawKeyRange, cell, dedup,
+    AnyShard, cell, dedup,
     intent::Intent,
     keys,
-    merge::MAX_MERGE_BYTES,
     meta::Meta,
     view::{Fatal, State, View, try_scan},
 };
@@ -42,6 +41,9 @@ const MAX_MARKS: usize = 256;
 
 /// The most records that one request removes.
 const TRIM_MAX_RECORDS: u64 = 1_024;
+
+/// The most that the target of a merge inherits of one log, bytes. Two such logs fit into its own.
+const MAX_INHERITED_BYTES: u64 = MAX_CHANGED_KEYS_BYTES / 2;
 
 /// The size at which a chunk of keys for the target of a merge ends, bytes.
 const INHERITED_CHUNK_BYTES: usize = 1 << 20;
@@ -286,7 +288,7 @@ impl Inheritance {
     /// Reads the log of a frozen shard. A log that would make the merge too large counts as off.
     pub fn read(view: &impl View, shard: AnyShard) -> Result<Self, Fatal> {
         let counters = counters(view, shard.group)?;
-        let Some(oldest) = counters.oldest.filter(|mark| counters.bytes - mark.bytes <= MAX_MERGE_BYTES)
+        let Some(oldest) = counters.oldest.filter(|mark| counters.bytes - mark.bytes <= MAX_INHERITED_BYTES)
         else {
             return Ok(Self::default());
         };
@@ -349,7 +351,7 @@ impl Summary {
     }
 
     /// Returns the bounds between which the records from a mark on lie strictly.
-    pub fn records_from(&self, group: GroupId, mark: Mark) -> RawKeyRange {
+    pub fn records_from(&self, group: GroupId, mark: Mark) -> (Vec<u8>, Vec<u8>) {
         let before = mark.number.checked_sub(1).map(|number| keys::changed_record(group, number));
         (before.unwrap_or_else(|| keys::changed_marks(group)), keys::changed_record(group, self.next))
     }

@@ -252,6 +252,8 @@ pub(super) fn remove_all(state: &mut impl State, shard: AnyShard, meta: &mut Met
         })?;
     }
     doomed.into_iter().for_each(|key| state.delete(key));
-    (meta.first_record, meta.records_bytes, meta.next_record_expiry_ms) = (meta.next_record, 0, u64::MAX);
+    meta.first_record = meta.next_record;
+    meta.records_bytes = 0;
+    meta.next_record_expiry_ms = u64::MAX;
     Ok(())
 }

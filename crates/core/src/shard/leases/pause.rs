@@ -45,7 +45,6 @@ use crate::shard::{
     cell::{self, Header},
     cells::Cells,
     meta::Meta,
-    standby,
     view::{Fatal, State, View},
 };
 
@@ -143,7 +142,7 @@ pub(crate) fn pause(
     let is_whole = unserved_ms.is_some();
     // The target of a merge gets the whole time of its copy back at once.
     // A standby leaves the timers as its source has them.
-    if (!is_whole || meta.revised.stopped_at.is_none()) && !standby::is_following(state, shard, &meta)? {
+    if (!is_whole || meta.revised.stopped_at.is_none()) && !meta.is_following(state, shard.group)? {
         prolong(
             state,
             shard,

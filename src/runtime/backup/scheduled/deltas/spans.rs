@@ -10,7 +10,7 @@ use super::{
 };
 use crate::runtime::backup::{
     Destination, Error, Location,
-    scheduled::{Listed, State},
+    scheduled::listing::{Listed, State},
 };
 
 /// The longest usual time from the first backup of a schedule to its first delta, milliseconds.

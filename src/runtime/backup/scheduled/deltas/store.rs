@@ -1,71 +1,26 @@
 //! The deltas of one cluster in a destination: `deltas-CLUSTER/FOLDER/NAME`.
 
-use std::{cmp::Reverse, collections::BTreeMap, io, sync::Arc};
+use std::{collections::BTreeMap, io, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
-use quoring_api::{
-    command::Timestamp,
-    ids::{ClusterId, PinId},
-};
-use quoring_core::coordinator::{backups::chains::Name, clock_skew::MAX_CLOCK_SKEW_MS, standby::Point};
+use quoring_api::{command::Timestamp, ids::ClusterId};
+use quoring_core::coordinator::{backups::chains::Name, clock_skew::MAX_CLOCK_SKEW_MS};
 
-use super::{
-    file::{Delta, blame},
-    name::{DeltaName, folder_name, folder_of, folder_of_cluster},
-};
+use super::name::{DeltaName, folder_name, folder_of_cluster};
 use crate::runtime::backup::{
-    Backup, Destination, Error, Key, Location,
+    Error, Location,
     error::Failure,
-    scheduled::MAX_REMOVALS_IN_FLIGHT,
+    scheduled::destination::{Destination, MAX_REMOVALS_IN_FLIGHT},
     storage::{Folder, failed},
 };
 
-/// The deltas on each side of an ordinary backup's time that are asked whether they follow it. The first one
-/// after that time does, unless two leaders with different clocks have written the two.
-const LINK_CANDIDATES: usize = 4;
-
 /// How far the agreed times of two leaders are taken to differ at most, milliseconds.
-const LEADER_CLOCKS_MS: u64 = 5_000;
+pub(super) const LEADER_CLOCKS_MS: u64 = 5_000;
 
 /// The folders whose names stay in memory.
 const CACHED_FOLDERS: usize = 3;
-
-/// A backup that deltas may follow.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Origin {
-    cut: PinId,
-    pub(crate) at: Timestamp,
-    /// Its number, if it is a delta itself.
-    number: Option<u64>,
-}
-
-impl From<DeltaName> for Origin {
-    fn from(name: DeltaName) -> Self {
-        Self { cut: name.cut, at: name.at, number: Some(name.number) }
-    }
-}
-
-impl From<&Backup> for Origin {
-    fn from(backup: &Backup) -> Self {
-        Self { cut: backup.cut(), at: backup.manifest().head.at, number: None }
-    }
-}
-
-impl From<&Point> for Origin {
-    fn from(point: &Point) -> Self {
-        Self { cut: point.cut, at: point.at, number: DeltaName::parse(&point.name).map(|name| name.number) }
-    }
-}
-
-/// The deltas that follow a backup without a gap.
-#[derive(Debug, Default)]
-pub(crate) struct Route {
-    pub(crate) names: Vec<DeltaName>,
-    /// The first later delta, if a gap lies before it.
-    pub(crate) beyond_gap: Option<DeltaName>,
-}
 
 /// It is cheap to clone.
 #[derive(Clone)]
@@ -139,10 +94,6 @@ impl Deltas {
         Ok(())
     }
 
-    pub(crate) async fn open(&self, name: DeltaName, key: Option<&Key>) -> Result<Delta, Error> {
-        Box::pin(Delta::open(self, name, key)).await.map_err(|error| blame(name, error))
-    }
-
     pub(super) async fn folders(&self) -> Result<Vec<u64>, Error> {
         let names = or_empty(self.folder.folders().await).map_err(failed("read", &self.location))?;
         let number = |name: &String| name.parse().ok().filter(|folder| folder_name(*folder) == *name);
@@ -160,7 +111,7 @@ impl Deltas {
     }
 
     /// Lists the deltas of a folder, in the order of their numbers.
-    async fn list(&self, folder: u64) -> Result<Arc<[DeltaName]>, Error> {
+    pub(super) async fn list(&self, folder: u64) -> Result<Arc<[DeltaName]>, Error> {
         let mut names: Vec<_> =
             self.files(folder).await?.iter().filter_map(|file| DeltaName::parse(file)).collect();
         names.sort_unstable();
@@ -173,6 +124,11 @@ impl Deltas {
         Ok(names)
     }
 
+    /// Returns the deltas of a folder as they were last listed, if they are still in memory.
+    pub(super) fn cached(&self, folder: u64) -> Option<Arc<[DeltaName]>> {
+        self.listed.lock().get(&folder).cloned()
+    }
+
     pub(crate) async fn newest(&self) -> Result<Option<DeltaName>, Error> {
         for folder in self.folders().await?.into_iter().rev() {
             if let Some(name) = self.list(folder).await?.last() {
@@ -180,97 +136,6 @@ impl Deltas {
             }
         }
         Ok(None)
-    }
-
-    /// Returns some deltas around a time, and how many of them are not later than it.
-    async fn around(&self, at: Timestamp) -> Result<(Vec<DeltaName>, usize), Error> {
-        let folders = self.folders().await?;
-        // Most searches end in the last folder.
-        let mut range = 0..folders.len();
-        let mut middle = folders.len().saturating_sub(1);
-        while range.len() > 1 {
-            match self.list(folders[middle]).await?.first().is_some_and(|first| first.at <= at) {
-                true => range.start = middle,
-                false => range.end = middle,
-            }
-            middle = range.start.midpoint(range.end);
-        }
-        let mut names = Vec::new();
-        for folder in &folders[range.start..] {
-            names.extend_from_slice(&self.list(*folder).await?);
-            if names.last().is_some_and(|last| last.at > at) {
-                break;
-            }
-        }
-        let earlier = names.iter().rposition(|name| name.at <= at).map_or(0, |last| last + 1);
-        Ok((names, earlier))
-    }
-
-    /// Returns a delta that follows a backup. Where the names show that, no file is read.
-    pub(crate) async fn next(&self, from: Origin, key: Option<&Key>) -> Result<Option<DeltaName>, Error> {
-        let mut candidates = Vec::new();
-        if let Some(number) = from.number {
-            let child = |names: &[DeltaName]| names.iter().rfind(|name| name.base == Some(from.cut)).copied();
-            let folder = folder_of(number + 1);
-            let cached = self.listed.lock().get(&folder).and_then(|names| child(names));
-            if cached.is_some() {
-                return Ok(cached);
-            }
-            candidates.extend_from_slice(&self.list(folder).await?);
-            if let Some(name) = child(&candidates) {
-                return Ok(Some(name));
-            }
-            if folder != folder_of(number) {
-                candidates.extend_from_slice(&self.list(folder_of(number)).await?);
-            }
-            // A write that seemed to fail may have arrived. The delta that replaces it follows it, too.
-            candidates.retain(|name| (number..=number + 1).contains(&name.number) && name.cut != from.cut);
-            candidates.sort_unstable_by_key(|name| Reverse(*name));
-        } else {
-            let near = self.around(from.at).await?;
-            let sides = near.0.split_at(near.1);
-            candidates.extend(sides.1.iter().take(LINK_CANDIDATES));
-            let may_be_later = |name: &&DeltaName| name.at.0 + LEADER_CLOCKS_MS >= from.at.0;
-            candidates.extend(sides.0.iter().rev().take(LINK_CANDIDATES).filter(may_be_later));
-        }
-        let mut failure = None;
-        for name in candidates {
-            match self.open(name, key).await {
-                Ok(delta) if delta.summary.follows.contains(&from.cut) => return Ok(Some(name)),
-                Err(error) if name.at > from.at => drop(failure.get_or_insert(error)),
-                _ => {}
-            }
-        }
-        failure.map_or(Ok(None), Err)
-    }
-
-    /// Returns the first delta that is later than a backup which no delta follows.
-    pub(crate) async fn beyond(&self, from: Origin) -> Result<Option<DeltaName>, Error> {
-        let near = self.around(from.at).await?;
-        Ok(near.0[near.1..].iter().find(|name| Some(name.number) > from.number).copied())
-    }
-
-    /// Returns the deltas after a backup, up to a time.
-    pub(crate) async fn route(
-        &self,
-        mut from: Origin,
-        until: Timestamp,
-        key: Option<&Key>,
-    ) -> Result<Route, Error> {
-        let mut route = Route::default();
-        while from.at < until {
-            let mut next = self.next(from, key).await?;
-            if next.is_none() {
-                route.beyond_gap = self.beyond(from).await?;
-                // That delta may have been written between the two looks.
-                next = if route.beyond_gap.is_some() { self.next(from, key).await? } else { None };
-                route.beyond_gap.take_if(|_| next.is_some());
-            }
-            let Some(name) = next.filter(|name| name.at <= until) else { break };
-            route.names.push(name);
-            from = name.into();
-        }
-        Ok(route)
     }
 
     /// Removes the deltas that precede the oldest ordinary backup, which began at this time.

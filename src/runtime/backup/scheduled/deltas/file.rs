@@ -158,9 +158,15 @@ impl Cursor {
     }
 }
 
+impl Deltas {
+    pub(crate) async fn open(&self, name: DeltaName, key: Option<&Key>) -> Result<Delta, Error> {
+        Box::pin(Delta::open(self, name, key)).await.map_err(|error| blame(name, error))
+    }
+}
+
 impl Delta {
     /// Opens a delta, and reads its summary.
-    pub(super) async fn open(deltas: &Deltas, name: DeltaName, key: Option<&Key>) -> Result<Self, Error> {
+    async fn open(deltas: &Deltas, name: DeltaName, key: Option<&Key>) -> Result<Self, Error> {
         let mut cursor = Cursor { deltas: deltas.clone(), name, offset: 0, rest: Bytes::new() };
         let header = cursor.read(MAGIC.len() + HEADER_BYTES as usize).await?;
         let Some(header) = header.strip_prefix(MAGIC) else {

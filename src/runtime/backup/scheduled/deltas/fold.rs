@@ -78,12 +78,14 @@ pub(crate) async fn fold(
             return Err(blame(*name, damaged("it does not follow the backup before it")));
         }
         Box::pin(folder.add(&mut delta, last.at)).await?;
-        (cut, fingerprint) = (name.cut, delta.fingerprint);
+        cut = name.cut;
+        fingerprint = delta.fingerprint;
         bytes += delta.bytes_read();
     }
     Box::pin(folder.write_run(true)).await?;
     let Folder { base, mut runs, settings, directory, .. } = folder;
-    (runs[0].settings, runs[0].fingerprint) = (settings, fingerprint);
+    runs[0].settings = settings;
+    runs[0].fingerprint = fingerprint;
     let folded = Folded { place: deltas.place_of(*last)?, bytes, runs: runs.len(), _directory: directory };
     Ok(base.under(runs, Arc::new(folded)))
 }
@@ -114,7 +116,8 @@ impl Folder {
             self.head = facts.0.clone();
             self.settings = serde_json::from_str(&facts.1).map_err(damaged)?;
         }
-        (self.head.id, self.head.at) = (delta.name().to_string(), summary.at);
+        self.head.id = delta.name().to_string();
+        self.head.at = summary.at;
         self.sections.iter_mut().for_each(|section| section.version = section.version.max(summary.version));
         while let Some(piece) = delta.next().await? {
             let arc = if let Piece::Answers(arc, _) = piece { Some(arc) } else { None };
