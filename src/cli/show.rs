@@ -177,6 +177,12 @@ pub(super) fn backups_or_standby(
         .moment
         .as_ref()
         .map_or("it is loading a backup".to_owned(), |at| format!("it has the data as of {at}"));
+    let part = if standby.moment.is_some() && standby.applying.is_some() {
+        ", and a part of the next backup"
+    } else {
+        ""
+    };
+    let reach = reach + part;
     print_line(&format!(
         "\nstandby of {}: lag {lag}; {}",
         printable::line(&standby.from),

@@ -175,7 +175,7 @@ impl Status {
                 Some(finding) => (Err(Failure::Failed(finding.detail.clone())), None, None),
                 None => {
                     let (cluster, schedule, standby) =
-                        join3(client.cluster(), client.backup_schedule(), client.standby()).await;
+                        Box::pin(join3(client.cluster(), client.backup_schedule(), client.standby())).await;
                     (cluster.map_err(Failure::from), schedule.ok(), standby.ok())
                 }
             };

@@ -28,7 +28,7 @@ use self::{
     undo::Undo,
 };
 use super::{
-    data::{Connection, block_on},
+    data::{Connection, block_on, runtime},
     exit::Failure,
     hints, local, show,
 };
@@ -114,7 +114,13 @@ impl Restore {
         let config = self.config.clone().or(is_local.then(|| Config::DEFAULT_PATH.into()));
         let launcher = config.as_deref().map(local::open).transpose()?;
         match self.undo.destination() {
-            None if self.follow || self.promote => block_on(Box::pin(self.stand_by(launcher))),
+            None if self.follow || self.promote => {
+                let runtime = runtime()?;
+                let ended = runtime.block_on(Box::pin(self.stand_by(launcher)));
+                // A thread that waits for a mount which hangs would keep the command from ending.
+                runtime.shutdown_background();
+                ended
+            }
             Some(into) => {
                 block_on(self.undo.run(&self.source, &selection, into, Box::pin(self.target(launcher))))
             }

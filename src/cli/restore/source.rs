@@ -8,7 +8,10 @@ use std::{
 use clap::Args;
 use indicatif::HumanBytes;
 use quoring_api::{command::Timestamp, ids::ClusterId, text::printable};
-use quoring_core::coordinator::{backups::chains::Name, status::rfc3339};
+use quoring_core::{
+    config::BackupPolicy,
+    coordinator::{backups::chains::Name, status::rfc3339},
+};
 
 use super::time;
 use crate::{
@@ -141,14 +144,15 @@ async fn add_deltas(
     };
     let Route { names, beyond_gap } = deltas.route(origin, at, key).await.map_err(earlier)?;
     if let Some(later) = beyond_gap {
-        let last = rfc3339(names.last().map_or(origin.at, |name| name.at));
-        let gap = format!("the backups have a gap between {last} and {}", rfc3339(later.at));
-        if later.at <= at {
+        let last = names.last().map_or(origin.at, |name| name.at);
+        // A schedule that was not continuous yet has promised no more than its own interval.
+        let interval_ms = BackupPolicy::in_backup(&backup.settings()).map_or(0, |policy| policy.every_ms);
+        if later.at <= at || at.0 > last.0 + 2 * interval_ms {
+            let [last, later] = [last, later.at].map(rfc3339);
             return Err(failed(format!(
-                "{gap}; choose --at {last}, or a time after the next ordinary backup"
+                "the backups have a gap between {last} and {later}; choose --at {last}, or a time after the next ordinary backup"
             )));
         }
-        warn(&gap);
     }
     deltas::fold(backup, &deltas, &names, key).await.map_err(earlier)
 }

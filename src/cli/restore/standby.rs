@@ -31,8 +31,8 @@ const SOURCE_GRACE: Duration = Duration::from_secs(5);
 /// A source with a longer interval is not awaited.
 const MAX_AWAITED_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The turns in a row that may fail before a promotion gives up. A lost target takes three.
-const MAX_FAILED_TURNS: u32 = 5;
+/// The turns in a row that may fail before a promotion asks to load the standby anew, or gives up.
+const MAX_FAILED_TURNS: u32 = 3;
 
 pub(super) fn link(target: Target) -> Link {
     #[derive(Deserialize)]
@@ -60,7 +60,7 @@ fn explain(error: Error) -> Failure {
     match error {
         Error::Cluster(TargetError::Refused(why)) if why.status().is_some_and(|status| status == 401) => {
             failed(format!(
-                "{why}; a standby has the tokens of its source, so use a root token of that cluster"
+                "{why}; a standby has the tokens of its source, so use a root token of that cluster, or the local.token of a standby's node"
             ))
         }
         error => failed(error),
@@ -115,21 +115,28 @@ fn is_denied(error: &Error) -> bool {
 
 /// Takes the newest whole backup, and opens the cluster.
 pub(super) async fn promote(mut follower: Follower, is_confirmed: bool) -> Result<(), Failure> {
+    follower.set_patience(Duration::MAX);
     let mut is_agreed = false;
     loop {
-        let obstacle = catch_up(&mut follower).await?;
+        let end = catch_up(&mut follower, is_confirmed).await?;
         let Some(state) = follower.state().cloned() else { continue };
         let Some(reached) = &state.reached else { continue };
         if !is_agreed && !state.is_promoted {
-            let risk = obstacle
-                .as_ref()
-                .map(|why| format!("the standby can reach only {}: {why}", rfc3339(reached.at)));
-            let risks: Vec<_> =
-                risk.into_iter().chain(life_of_source(&mut follower, &state, is_confirmed).await).collect();
+            let mut risks = Vec::new();
+            if let End::Blocked(why) | End::Unreachable(why) = &end {
+                risks.push(format!("the standby can reach only {}: {why}", rfc3339(reached.at)));
+            }
+            if !matches!(end, End::Unreachable(_)) {
+                risks.extend(life_of_source(&mut follower, &state, is_confirmed).await);
+                let other = follower.newcomer(reached.at).await;
+                risks.extend(other.map(|it| {
+                    format!("the cluster {it:08x} writes there now, and may be another promoted standby")
+                }));
+            }
             agree(&risks, is_confirmed)?;
             is_agreed = true;
             // The source may have written more meanwhile.
-            if obstacle.is_none() {
+            if matches!(end, End::Newest) {
                 continue;
             }
         }
@@ -140,11 +147,18 @@ pub(super) async fn promote(mut follower: Follower, is_confirmed: bool) -> Resul
     let Some(Standby { reached: Some(reached), .. }) = follower.state() else { return Ok(()) };
     say(&format!("promoted: the cluster serves the data as of {}", rfc3339(reached.at)));
     say("Nothing stops the old cluster: keep it switched off, or away from the clients.");
-    hints::print("The backup schedule is paused. To start it, run `quoring backup schedule --resume`")
+    hints::print("To continue the source's backup schedule here, run `quoring backup schedule --resume`")
 }
 
-/// Takes all backups that the standby can reach. Returns why it cannot reach the later ones.
-async fn catch_up(follower: &mut Follower) -> Result<Option<String>, Failure> {
+/// Why a standby that has a whole backup takes no further one.
+enum End {
+    Newest,
+    Blocked(String),
+    Unreachable(String),
+}
+
+/// Takes all backups that the standby can reach.
+async fn catch_up(follower: &mut Follower, is_confirmed: bool) -> Result<End, Failure> {
     let mut failures = 0;
     loop {
         let turn = follower.turn(true).await;
@@ -154,15 +168,24 @@ async fn catch_up(follower: &mut Follower) -> Result<Option<String>, Failure> {
             Ok(Turn::Waiting) if follower.state().is_none_or(|state| state.reached.is_none()) => {
                 return Err(Failure::NotFound("the destination has no scheduled backup to promote".into()));
             }
-            Ok(Turn::Waiting | Turn::Promoted) => return Ok(None),
-            Ok(Turn::Blocked(why)) => return Ok(Some(why)),
+            Ok(Turn::Waiting | Turn::Promoted) => return Ok(End::Newest),
+            Ok(Turn::Blocked(why)) => return Ok(End::Blocked(why)),
             Err(error @ Error::Backup(_)) => match follower.look().await.map_err(explain)? {
                 // The destination may be lost together with the source.
-                Some(Standby { reached: Some(_), target: None, .. }) => return Ok(Some(error.to_string())),
-                Some(_) if failures < MAX_FAILED_TURNS => {}
+                Some(Standby { reached: Some(_), target: None, .. }) => {
+                    return Ok(End::Unreachable(error.to_string()));
+                }
+                Some(_) if failures < MAX_FAILED_TURNS => sleep(FOLLOW_INTERVAL).await,
+                Some(_) if failures == MAX_FAILED_TURNS => {
+                    let risk = format!(
+                        "{error}; without that backup, the standby must be loaded anew, because it has a part of it"
+                    );
+                    agree(&[risk], is_confirmed)?;
+                    follower.set_patience(Duration::ZERO);
+                }
                 Some(_) => {
                     return Err(failed(format!(
-                        "the standby has only a part of a backup, and stays closed: {error}"
+                        "{error}; the standby has only a part of a backup, and stays closed"
                     )));
                 }
                 None => return Err(failed(error)),
@@ -185,7 +208,11 @@ async fn life_of_source(follower: &mut Follower, state: &Standby, is_confirmed: 
             words::duration(age(last))
         ));
     }
-    say(&format!("waiting up to {} s to see whether the source still writes backups", left.as_secs() + 1));
+    if let Some(mut terminal) = question::terminal() {
+        let seconds = left.as_secs() + 1;
+        let _ =
+            writeln!(terminal, "waiting up to {seconds} s to see whether the source still writes backups");
+    }
     let until = Instant::now() + left;
     while Instant::now() < until {
         sleep(FOLLOW_INTERVAL.min(until - Instant::now())).await;
@@ -201,7 +228,7 @@ fn agree(risks: &[String], is_confirmed: bool) -> Result<(), Failure> {
     if is_confirmed || terminal.is_some() {
         risks.iter().for_each(|risk| warn(risk));
     }
-    let question = "The source's later writes will be missing here, and nothing stops the source. Promote?";
+    let question = "Later writes of the source will be missing here, and nothing stops it. Promote?";
     if risks.is_empty()
         || is_confirmed
         || terminal.is_some_and(|mut it| question::confirms(&mut it, question))

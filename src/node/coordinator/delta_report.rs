@@ -62,9 +62,10 @@ impl Continuity {
         *self.known.lock() = None;
     }
 
-    pub(super) fn note(&self, written: Written) {
+    /// A delta under a new key cannot be restored together with the backups before it.
+    pub(super) fn note(&self, written: Written, has_new_key: bool) {
         let Some(known) = &mut *self.known.lock() else { return };
-        if written.name.base.is_none() {
+        if written.name.base.is_none() || has_new_key {
             known.last_break = written.name.number;
             known.anchor = None;
         }

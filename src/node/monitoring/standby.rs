@@ -45,7 +45,7 @@ pub(super) fn findings(roles: &Roles) -> Vec<Finding> {
             STANDBY_STOPPED,
             format!("the standby has stopped following, {lag} behind its source: {problem}"),
             format!(
-                "repair the destination, or take a backup at the source with `quoring backup schedule --now`; \
+                "repair the destination, or have the source take a backup by its schedule's --now; \
                  the standby then goes on by itself; to see the backups, run `quoring backup list {from}`"
             ),
         ),

@@ -75,6 +75,12 @@ impl Key {
         Self { secret: Salt::new(HKDF_SHA256, MAGIC).extract(secret), former: Vec::new() }
     }
 
+    /// Returns this key, which also opens what the key that it has replaced opens.
+    pub(crate) fn succeeding(mut self, earlier: &Self) -> Self {
+        self.former.push(Self { secret: earlier.secret.clone(), former: Vec::new() });
+        self
+    }
+
     /// Returns a value that is equal for equal keys, and reveals nothing about them.
     pub(crate) fn check_value(&self) -> [u8; 32] {
         self.derive(0).1

@@ -3,6 +3,7 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    process::Command,
 };
 
 use serde_json::{Value, json};
@@ -91,6 +92,7 @@ impl Sites {
         until(&self.source, "the backup ends", |it| it["running"].is_null()).await;
         self.source.any().put("/kv/noise", noise).await.is(200);
         fs::remove_file(folder(&self.next_backup().await["to"])).unwrap();
+        self.next_backup().await;
         // A new leader checks at once what its predecessor would notice with its next survey.
         self.source.kill_all();
         self.source.restart_all().await;
@@ -231,4 +233,36 @@ async fn a_damaged_delta_stops_the_standby_until_an_ordinary_backup_follows() {
     run(standby, &format!("{promote} --yes")).await.exits(0);
     standby.any().get("/kv/deleted").await.is(404);
     standby.any().get("/kv/later").await.says("x");
+}
+
+#[tokio::test]
+async fn a_new_key_is_followed_and_a_source_from_an_older_snapshot_is_not() {
+    let sites = Sites::start("standby-fork", 1).await;
+    let Sites { source, standby, .. } = &sites;
+    let _follower = sites.follow();
+    sites.until_reached(&sites.next_backup().await).await;
+    fs::write(sites.dir.path().join("key.new"), "n".repeat(32)).unwrap();
+    fs::rename(sites.dir.path().join("key.new"), sites.dir.path().join("key")).unwrap();
+    sites.until_reached(&sites.next_backup().await).await;
+    run(source, &format!("backup verify {} --at now", sites.from())).await.exits(0);
+
+    let node = &source.nodes[0];
+    let snapshot = sites.dir.path().join("snapshot");
+    let copy = |from: &Path, to: &Path| {
+        assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success())
+    };
+    node.kill();
+    copy(&node.dir, &snapshot);
+    source.restart_all().await;
+    sites.put("order", "x").await;
+    sites.until_reached(&sites.next_backup().await).await;
+    node.kill();
+    fs::remove_dir_all(&node.dir).unwrap();
+    copy(&snapshot, &node.dir);
+    source.restart_all().await;
+    sites.next_backup().await;
+    let promote = format!("restore {} --promote", sites.from());
+    run(standby, &promote).await.fails(1, &["another history"]);
+    run(standby, &format!("{promote} --yes")).await.exits(0);
+    standby.any().get("/kv/order").await.says("x");
 }

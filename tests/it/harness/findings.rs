@@ -57,7 +57,7 @@ const FAILURES: &[(&str, &str, &[&str])] = &[
     ("BackupOverdue", "backup-overdue", &["is overdue", "quoring backup schedule --now"]),
     ("BackupGap", "backup-gap", &["have a gap", "quoring backup list"]),
     ("StandbyLagging", "standby-lagging", &["behind its source", "--promote"]),
-    ("StandbyStopped", "standby-stopped", &["has stopped following", ".delta", "quoring backup schedule --now"]),
+    ("StandbyStopped", "standby-stopped", &["has stopped following", ".delta", "have the source take a backup"]),
     ("BackupsLost", "backups-lost", &["cannot be restored", "quoring backup schedule --confirm gap"]),
     ("BackupKeyChanged", "backup-key-changed", &["has changed", "quoring backup schedule --confirm key"]),
     ("BackupsForeign", "backups-foreign", &["did not write", "quoring backup schedule --confirm foreign"]),

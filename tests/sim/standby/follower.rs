@@ -117,6 +117,7 @@ impl Site<'_> {
             let work = move |node: Arc<HeadlessNode>, _| async move {
                 let clock = node.host().clock().clone();
                 let mut follower = Follower::new(link(node, traffic), from, None, None, clock);
+                follower.set_patience(Duration::from_millis(300));
                 let run = async {
                     loop {
                         match follower.turn(promotes).await {

@@ -62,8 +62,8 @@ pub(super) fn judge(what: &str, cells: &[(Bytes, Bytes)]) -> Result<Counts, Fail
     let counts: Counts =
         std::array::from_fn(|writer| found.get(&format!("{writer}-count")).copied().unwrap_or(0));
     let mut expected = BTreeMap::new();
-    for writer in 0..WRITERS {
-        for number in 1..=counts[writer] {
+    for (writer, &count) in counts.iter().enumerate() {
+        for number in 1..=count {
             expected.extend([(format!("{writer}-count"), number), (format!("{writer}-{number}"), number)]);
             deleted_by(number).map(|earlier| expected.remove(&format!("{writer}-{earlier}")));
         }

@@ -15,8 +15,9 @@ pub struct StandbyStatus {
     pub from: String,
     /// The moment of the last backup that it has had wholly. It is null while the standby is loading.
     pub moment: Option<String>,
-    /// The time since that moment, or since the moment of the backup that it is loading. It is null after
-    /// the promotion.
+    /// The moment of the backup that it is taking. A promotion needs the destination until that has ended.
+    pub applying: Option<String>,
+    /// The time since `moment`, or else since `applying`. It is null after the promotion.
     pub lag_seconds: Option<u64>,
     /// Whether the lag exceeds three of the source's intervals and 15 seconds.
     pub lagging: bool,

@@ -137,7 +137,8 @@ impl BackupPolicy {
     }
 
     /// Returns the policy that a backup's settings record.
-    pub(crate) fn in_backup(settings: &super::SettingsDocument) -> Option<Self> {
+    #[doc(hidden)]
+    pub fn in_backup(settings: &super::SettingsDocument) -> Option<Self> {
         Self::parse(&BackupSchedule::deserialize(settings.get(SCHEDULE_OPTION)?).ok()?).ok()
     }
 

@@ -2,7 +2,7 @@
 //! beside the ordinary backups. The coordinators record nothing of them: a new leader goes on from the newest
 //! delta in the destination.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, mem, sync::Arc, time::Duration};
 
 use quoring_api::error::Error;
 use quoring_core::{
@@ -26,7 +26,7 @@ use crate::{
         coordinator::state::Coordinator,
     },
     runtime::backup::{
-        Destination, Head,
+        Destination, Head, Key,
         deltas::{DeltaName, Deltas},
     },
 };
@@ -70,6 +70,8 @@ pub(in crate::node::coordinator) async fn write_deltas(
             deltas: None,
             last: None,
             facts: None,
+            key: None,
+            has_new_key: false,
         };
         tokio::select! {
             biased;
@@ -91,6 +93,9 @@ struct Series<'s> {
     last: Option<DeltaName>,
     /// The tokens and the settings at `last`, if this leader has written that.
     facts: Option<(Auth, SettingsDocument)>,
+    /// The check value of the key that was read last, and whether it has changed since `last`.
+    key: Option<[u8; 32]>,
+    has_new_key: bool,
 }
 
 impl Series<'_> {
@@ -107,7 +112,7 @@ impl Series<'_> {
             };
             self.deltas.take_if(|_| matches!(result, Err(Failure::Place(_))));
             match result {
-                Ok(written) => self.coordinator.continuity.note(written),
+                Ok(written) => self.coordinator.continuity.note(written, mem::take(&mut self.has_new_key)),
                 Err(failure) => self.coordinator.continuity.note_failure(failure.to_string()),
             }
             sleep_until(next).await;
@@ -132,6 +137,8 @@ impl Series<'_> {
         let opened = coordinator.destinations.step(&policy.to, deadline, Box::pin(open)).await?;
         let deltas = &*self.deltas.insert(opened.0);
         self.last = opened.1;
+        let key = opened.2.as_ref().map(Key::check_value);
+        self.has_new_key |= mem::replace(&mut self.key, key) != key;
 
         let ended = || Error::Unavailable("the schedule has ended".into());
         let logging = logging(coordinator, self.last).ok_or_else(ended)?;

@@ -1,8 +1,8 @@
 //! The backups of a standby's source, in their destination.
 
-use std::path::PathBuf;
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
-use quoring_api::command::Timestamp;
+use quoring_api::{command::Timestamp, time::rfc3339};
 use quoring_core::coordinator::{
     backups::chains::Name,
     standby::{Facts, Order, Point, Standby},
@@ -10,11 +10,38 @@ use quoring_core::coordinator::{
 
 use crate::runtime::backup::{
     Backup, Destination, Error, Key, Location, Pace,
-    deltas::{self, Delta, DeltaName, Deltas, Origin},
+    deltas::{self, Beyond, Delta, DeltaName, Deltas, Origin},
     scheduled::{Choice, Wanted, choose},
+    within,
 };
 
+/// The time limit of a listing. A promotion waits this long for a destination that hangs.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The time limit for reading a file of up to 4 MiB.
+const READING_TIMEOUT: Duration = Duration::from_secs(60);
+
+async fn in_time<T>(listing: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    within(Some(LISTING_TIMEOUT), Box::pin(listing)).await
+}
+
+async fn open(place: &Location, key: Option<&Key>) -> Result<Backup, Error> {
+    Ok(within(Some(READING_TIMEOUT), Box::pin(Backup::open(place, key))).await?.with_timeout(READING_TIMEOUT))
+}
+
+/// What the destination has after a backup.
+#[allow(clippy::large_enum_variant, reason = "the follower holds one at a time")]
+pub(super) enum Next {
+    Delta(Verified),
+    Nothing,
+    /// Only an ordinary backup leads on, for this reason.
+    Gap(String),
+    /// A copy of the source's disks has written there, so nothing may be followed.
+    Fork(String),
+}
+
 /// A backup whose every byte was checked.
+#[allow(clippy::large_enum_variant, reason = "the follower holds one at a time")]
 pub(super) enum Verified {
     Delta(Delta),
     Ordinary(Backup),
@@ -96,7 +123,13 @@ impl Archive {
                 "this standby follows the cluster {source:08x}; omit --of-cluster"
             )));
         }
-        self.key = self.key_file.as_deref().map(Key::read).transpose()?;
+        // The source and the follower cannot get a new key at the same moment.
+        let key = self.key_file.as_deref().map(Key::read).transpose()?;
+        self.key = match (key, self.key.take()) {
+            (Some(new), Some(old)) if new.check_value() == old.check_value() => Some(old),
+            (Some(new), Some(old)) => Some(new.succeeding(&old)),
+            (new, _) => new,
+        };
         Ok(())
     }
 
@@ -110,18 +143,23 @@ impl Archive {
         if let Some(destination) = &self.destination {
             return Ok(destination.clone());
         }
-        Ok(self.destination.insert(Box::pin(Destination::open(&self.from)).await?).clone())
+        Ok(self.destination.insert(in_time(Destination::open(&self.from)).await?).clone())
     }
 
-    pub(super) async fn deltas(&mut self) -> Result<Deltas, Error> {
+    async fn deltas(&mut self) -> Result<Deltas, Error> {
         let destination = self.destination().await?;
         let cluster = self.cluster.unwrap_or_default();
-        Ok(self.deltas.get_or_insert_with(|| Deltas::of(&destination, cluster)).clone())
+        Ok(self
+            .deltas
+            .get_or_insert_with(|| {
+                Deltas::of(&destination, cluster).with_timeouts(LISTING_TIMEOUT, READING_TIMEOUT)
+            })
+            .clone())
     }
 
     /// Returns the names of the source's ordinary backups.
     async fn names(&mut self) -> Result<Vec<Name>, Error> {
-        let mut names = self.destination().await?.backups().await?;
+        let mut names = in_time(self.destination().await?.backups()).await?;
         names.retain(|name| self.cluster.is_none_or(|cluster| cluster == name.cluster));
         Ok(names)
     }
@@ -143,9 +181,20 @@ impl Archive {
     async fn ordinary_up_to(&mut self, at: Timestamp) -> Result<Option<Backup>, Error> {
         let destination = self.destination().await?;
         let wanted = Wanted { at, key: self.key.as_ref(), cluster: self.cluster, last_good: None };
-        match Box::pin(choose(&destination, &destination.backups().await?, &wanted, |_| ())).await? {
+        let all = in_time(destination.backups()).await?;
+        if let Some(cluster) =
+            self.cluster.filter(|own| !all.is_empty() && all.iter().all(|it| it.cluster != *own))
+        {
+            let others: BTreeSet<_> = all.iter().map(|name| format!("{:08x}", name.cluster)).collect();
+            let others = Vec::from_iter(others).join(", ");
+            return Err(Error::Invalid(format!(
+                "{} has no backup of the cluster {cluster:08x}, but of {others}",
+                self.from
+            )));
+        }
+        match within(Some(READING_TIMEOUT), Box::pin(choose(&destination, &all, &wanted, |_| ()))).await? {
             Choice::Nothing => Ok(None),
-            Choice::One(place) => match Box::pin(Backup::open(&place, wanted.key)).await {
+            Choice::One(place) => match open(&place, wanted.key).await {
                 Err(error @ Error::Storage(_)) => Err(error),
                 opened => opened.map(Some).map_err(|error| Error::Invalid(format!("{place}: {error}"))),
             },
@@ -179,11 +228,45 @@ impl Archive {
         }
     }
 
-    pub(super) async fn delta_after(&mut self, origin: Origin) -> Result<Option<Verified>, Error> {
+    /// Only a search tells a gap from the end.
+    pub(super) async fn after(&mut self, reached: &Point, searches: bool) -> Result<Next, Error> {
         let deltas = self.deltas().await?;
-        let Some(name) = Box::pin(deltas.next(origin, self.key.as_ref())).await? else { return Ok(None) };
-        let delta = deltas.open(name, self.key.as_ref()).await?;
-        delta.verify().await.map(|()| Some(Verified::Delta(delta)))
+        let key = self.key.as_ref();
+        let origin = Origin::from(reached);
+        let fork = |name: DeltaName| {
+            Next::Fork(format!(
+                "{name} begins another history, so the source was copied or booted from an older snapshot; \
+                 to go on regardless, move that file away"
+            ))
+        };
+        let mut next = Box::pin(deltas.next(origin, key)).await?;
+        if next.is_none() && searches {
+            match Box::pin(deltas.beyond(origin, key)).await? {
+                Some(Beyond::Follows(name)) => next = Some(name),
+                Some(Beyond::Fork(name)) => return Ok(fork(name)),
+                Some(Beyond::Gap(name)) => {
+                    let ends = [reached.at, name.at].map(rfc3339);
+                    return Ok(Next::Gap(format!(
+                        "the backups have a gap between {} and {}",
+                        ends[0], ends[1]
+                    )));
+                }
+                None => {}
+            }
+        }
+        let Some(name) = next else { return Ok(Next::Nothing) };
+        if let Some(other) = Box::pin(deltas.fork_beside(name, key)).await? {
+            return Ok(fork(other));
+        }
+        let delta = deltas.open(name, key).await?;
+        delta.verify().await.map(|()| Next::Delta(Verified::Delta(delta)))
+    }
+
+    /// Returns the hash of a cluster whose first backup in the destination is later than this time.
+    pub(super) async fn newcomer(&mut self, at: Timestamp) -> Result<Option<u32>, Error> {
+        let all = in_time(self.destination().await?.backups()).await?;
+        let earlier: BTreeSet<_> = all.iter().filter(|it| it.begun <= at).map(|it| it.cluster).collect();
+        Ok(all.iter().map(|it| it.cluster).find(|it| !earlier.contains(it) && Some(*it) != self.cluster))
     }
 
     /// Opens the very backup that a standby has recorded.
@@ -193,7 +276,7 @@ impl Archive {
             Some(name) => Verified::Delta(self.deltas().await?.open(name, self.key.as_ref()).await?),
             None => {
                 let place = self.destination().await?.place_of(&point.name);
-                Verified::Ordinary(Box::pin(Backup::open(&place, self.key.as_ref())).await?)
+                Verified::Ordinary(open(&place, self.key.as_ref()).await?)
             }
         };
         if opened.point() == *point { Ok(opened) } else { Err(replaced(point)) }

@@ -14,20 +14,20 @@ mod transfer;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use quoring_api::{command::Timestamp, time::rfc3339};
+use quoring_api::command::Timestamp;
 use quoring_core::coordinator::standby::{Order, Standby, Step};
 use tokio::time::Instant;
 
 pub use self::transfer::Link;
 use self::{
-    archive::{Archive, Verified},
+    archive::{Archive, Next, Verified},
     transfer::Round,
 };
 use super::pipeline::Error;
 use crate::{
     cluster::rpc::deltas::StandbyUpload,
     runtime::{
-        backup::{self, Location, deltas::Origin},
+        backup::{self, Location},
         clock::Clock,
     },
 };
@@ -42,8 +42,9 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a standby awaits a delta before it compares an ordinary backup, which costs more, milliseconds.
 const DELTA_AWAITED_MS: u64 = 60_000;
 
-/// How often in a row the target may be unreadable in a destination that answers, before it counts as lost.
-const MAX_TARGET_FAILURES: u32 = 3;
+/// For how long the target may be unreadable in a destination that answers, before it counts as lost. The
+/// load that follows may take hours, in which the standby cannot be promoted.
+const TARGET_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The outcome of a turn.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,7 +73,9 @@ pub struct Follower {
     state: Option<Standby>,
     /// The last backup that was verified, so that it need not be read for that again.
     verified: Option<Verified>,
-    target_failures: u32,
+    /// Since when the target has been unreadable, and how long that may last.
+    unreadable_since: Option<Instant>,
+    patience: Duration,
     searched_at: Option<Instant>,
     /// Why the last search has found no way on.
     obstacle: Option<String>,
@@ -94,7 +97,8 @@ impl Follower {
             tell: |_| (),
             state: None,
             verified: None,
-            target_failures: 0,
+            unreadable_since: None,
+            patience: TARGET_PATIENCE,
             searched_at: None,
             obstacle: None,
         }
@@ -102,6 +106,11 @@ impl Follower {
 
     pub(crate) fn telling(self, tell: fn(&str)) -> Self {
         Self { tell, ..self }
+    }
+
+    /// Sets for how long a target may be unreadable before the standby is loaded anew.
+    pub fn set_patience(&mut self, patience: Duration) {
+        self.patience = patience;
     }
 
     /// Returns the standby as of its last reply.
@@ -156,7 +165,9 @@ impl Follower {
                 self.obstacle = None;
             }
             Ok(_) => {}
-            Err(_) => {
+            Err(error) => {
+                // Only the next search clears it, so the finding does not come and go.
+                self.obstacle = matches!(error, Error::Backup(_)).then(|| error.to_string());
                 self.state = None;
                 self.archive.close();
             }
@@ -178,6 +189,11 @@ impl Follower {
     /// Returns when the source has last begun or written a backup.
     pub(crate) async fn last_sign_of_source(&mut self) -> Result<Option<Timestamp>, backup::Error> {
         self.archive.newest_time().await
+    }
+
+    /// Returns the hash of a cluster that has begun to write to the destination after this time.
+    pub(crate) async fn newcomer(&mut self, at: Timestamp) -> Option<u32> {
+        self.archive.newcomer(at).await.ok()?
     }
 
     /// Begins to load the newest ordinary backup into cleared shards.
@@ -204,7 +220,7 @@ impl Follower {
         let step =
             Step::Aim { target: verified.point().into(), clears, facts: verified.facts().map(Box::new) };
         self.verified = Some(verified);
-        self.target_failures = 0;
+        self.unreadable_since = None;
         self.order(Order::In(state.round, step)).await.map(|()| Turn::Advanced)
     }
 
@@ -212,24 +228,17 @@ impl Follower {
     async fn go_on(&mut self, state: &Standby, searches: bool, is_thorough: bool) -> Result<Turn, Error> {
         let Some(reached) = &state.reached else { return Ok(Turn::Waiting) };
         self.archive.follow(Some(state))?;
-        let origin = Origin::from(reached);
-        let mut obstacle = match self.archive.delta_after(origin).await {
-            Ok(Some(delta)) => return self.aim(state, delta, false).await,
-            Ok(None) => None,
+        let obstacle = match self.archive.after(reached, searches).await {
+            Ok(Next::Delta(delta)) => return self.aim(state, delta, false).await,
+            Ok(Next::Fork(why)) => return Ok(Turn::Blocked(self.obstacle.insert(why).clone())),
+            Ok(Next::Nothing) => None,
+            Ok(Next::Gap(why)) => Some(why),
             Err(error) => Some(error.to_string()),
         };
         if !searches {
             return Ok(obstacle.or_else(|| self.obstacle.clone()).map_or(Turn::Waiting, Turn::Blocked));
         }
         self.archive.check(state).await?;
-        if let (None, Some(later)) = (&obstacle, self.archive.deltas().await?.beyond(origin).await?) {
-            // That delta may have been written between the two looks.
-            if let Some(delta) = self.archive.delta_after(origin).await? {
-                return self.aim(state, delta, false).await;
-            }
-            let ends = [reached.at, later.at].map(rfc3339);
-            obstacle = Some(format!("the backups have a gap between {} and {}", ends[0], ends[1]));
-        }
         let is_fresh = state.is_continuous() && self.clock.now().0 < reached.at.0 + DELTA_AWAITED_MS;
         if (is_thorough || obstacle.is_some() || !is_fresh)
             && let Some(backup) = self.archive.ordinary_after(reached).await?
@@ -249,6 +258,7 @@ impl Follower {
         }
         self.archive.follow(Some(state))?;
         let Err(error) = Box::pin(self.transfer(state)).await else {
+            self.unreadable_since = None;
             return self.order(Order::In(state.round, Step::Reached)).await.map(|()| Turn::Advanced);
         };
         // The shards refuse a round that another follower has ended.
@@ -259,15 +269,18 @@ impl Follower {
             return Err(error);
         }
         self.archive.close();
+        let since = self.unreadable_since.take().unwrap_or_else(Instant::now);
         self.archive.check(state).await?;
-        self.target_failures += 1;
-        if self.target_failures < MAX_TARGET_FAILURES {
+        self.unreadable_since = Some(since);
+        if since.elapsed() < self.patience {
             return Err(error);
         }
-        (self.tell)(&format!("the standby cannot go on from where it is: {error}"));
         match Box::pin(self.load(Some(state.clone()))).await? {
             Turn::Waiting => Err(error),
-            turn => Ok(turn),
+            turn => {
+                (self.tell)(&format!("the standby is loaded anew, because it cannot go on: {error}"));
+                Ok(turn)
+            }
         }
     }
 

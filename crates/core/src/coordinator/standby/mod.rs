@@ -142,6 +142,7 @@ impl Standby {
         status.source = self.source.to_string();
         status.from.clone_from(&self.from);
         status.moment = self.reached.as_ref().map(|point| rfc3339(point.at));
+        status.applying = self.target.as_ref().map(|point| rfc3339(point.at));
         status.problem.clone_from(&self.problem);
         let newest = self.reached.as_ref().or(self.target.as_ref()).filter(|_| !is_open);
         let lag_ms = newest.map(|point| now.0.saturating_sub(point.at.0));

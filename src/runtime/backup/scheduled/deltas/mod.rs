@@ -19,7 +19,7 @@ pub(crate) use self::{
     file::{Delta, Encoder, Piece, Summary},
     fold::fold,
     name::DeltaName,
-    route::{Origin, Route},
+    route::{Beyond, Origin, Route},
     spans::{Span, spans},
     store::Deltas,
 };

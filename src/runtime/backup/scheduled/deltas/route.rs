@@ -15,6 +15,22 @@ use crate::runtime::backup::{Backup, Error, Key};
 /// after that time does, unless two leaders with different clocks have written the two.
 const LINK_CANDIDATES: usize = 4;
 
+/// The folders in which the origin of a fork is sought. They hold more than an hour, and the ledgers of the
+/// ordinary backups show an older fork.
+const FORK_FOLDERS: usize = 5;
+
+/// The deltas by which a history that runs beside another one may be behind it when it is seen.
+const FORK_WINDOW: u64 = 16;
+
+/// What a later delta is to a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Beyond {
+    Follows(DeltaName),
+    Gap(DeltaName),
+    /// It begins another history.
+    Fork(DeltaName),
+}
+
 /// A backup that deltas may follow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Origin {
@@ -64,14 +80,16 @@ impl Deltas {
             }
             middle = range.start.midpoint(range.end);
         }
+        // A stray file, or a clock that was set back, puts the times out of the order of the numbers.
         let mut names = Vec::new();
-        for folder in &folders[range.start..] {
+        for folder in &folders[range.start.saturating_sub(1)..] {
             names.extend_from_slice(&self.list(*folder).await?);
-            if names.last().is_some_and(|last| last.at > at) {
+            if Some(folder) >= folders.get(range.start) && names.iter().any(|name| name.at > at) {
                 break;
             }
         }
-        let earlier = names.iter().rposition(|name| name.at <= at).map_or(0, |last| last + 1);
+        names.sort_unstable_by_key(|name| (name.at, name.number));
+        let earlier = names.partition_point(|name| name.at <= at);
         Ok((names, earlier))
     }
 
@@ -113,10 +131,72 @@ impl Deltas {
         failure.map_or(Ok(None), Err)
     }
 
-    /// Returns the first delta that is later than a backup which no delta follows.
-    pub(crate) async fn beyond(&self, from: Origin) -> Result<Option<DeltaName>, Error> {
+    /// Judges the first delta that is later than a backup, for which [`Self::next`] has found none.
+    pub(crate) async fn beyond(&self, from: Origin, key: Option<&Key>) -> Result<Option<Beyond>, Error> {
         let near = self.around(from.at).await?;
-        Ok(near.0[near.1..].iter().find(|name| Some(name.number) > from.number).copied())
+        let Some(&name) = near.0[near.1..].iter().find(|name| Some(name.number) > from.number) else {
+            return Ok(None);
+        };
+        // It may have been written since that look, or a stray file has taken the numbers before it.
+        let follows = self.open(name, key).await.is_ok_and(|delta| delta.summary.follows.contains(&from.cut));
+        Ok(Some(match follows {
+            true => Beyond::Follows(name),
+            false if self.is_fork(name, key).await? => Beyond::Fork(name),
+            false => Beyond::Gap(name),
+        }))
+    }
+
+    /// Returns whether a delta is the first of a copy of the cluster's disks, or of a cluster that such a
+    /// copy has overtaken. For example, the cluster is booted from a snapshot of the time of delta 7, and the
+    /// newest delta is 9. Its delta 10 then cannot follow 9, but it follows 7. After a gap it would follow no
+    /// delta.
+    async fn is_fork(&self, name: DeltaName, key: Option<&Key>) -> Result<bool, Error> {
+        let follows = match name.base {
+            None => self.open(name, key).await.map(|delta| delta.summary.follows.clone()).unwrap_or_default(),
+            Some(_) => Vec::new(),
+        };
+        if follows.is_empty() {
+            return Ok(false);
+        }
+        let folders = self.folders().await?;
+        for folder in folders.iter().rev().filter(|folder| **folder <= name.folder()).take(FORK_FOLDERS) {
+            if self.list(*folder).await?.iter().any(|it| it.number < name.number && follows.contains(&it.cut))
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the first delta of another history that has begun shortly before this delta. Two copies of a
+    /// cluster that run at once give the same numbers.
+    pub(crate) async fn fork_beside(
+        &self,
+        own: DeltaName,
+        key: Option<&Key>,
+    ) -> Result<Option<DeltaName>, Error> {
+        let numbers = own.number.saturating_sub(FORK_WINDOW)..=own.number;
+        let mut names = Vec::new();
+        for folder in folder_of(*numbers.start())..=own.folder() {
+            let listed = match self.cached(folder) {
+                Some(listed) => listed,
+                None => self.list(folder).await?,
+            };
+            names.extend(listed.iter().filter(|name| numbers.contains(&name.number)));
+        }
+        let parent = |child: &DeltaName| {
+            names
+                .iter()
+                .find(|it: &&DeltaName| Some(it.cut) == child.base && it.number < child.number)
+                .copied()
+        };
+        let first = std::iter::successors(Some(own), parent).last().unwrap_or(own);
+        for &name in names.iter().filter(|name| name.base.is_none() && *name != &first) {
+            if self.is_fork(name, key).await? {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the deltas after a backup, up to a time.
@@ -130,10 +210,11 @@ impl Deltas {
         while from.at < until {
             let mut next = self.next(from, key).await?;
             if next.is_none() {
-                route.beyond_gap = self.beyond(from).await?;
-                // That delta may have been written between the two looks.
-                next = if route.beyond_gap.is_some() { self.next(from, key).await? } else { None };
-                route.beyond_gap.take_if(|_| next.is_some());
+                match self.beyond(from, key).await? {
+                    Some(Beyond::Follows(name)) => next = Some(name),
+                    Some(Beyond::Gap(name) | Beyond::Fork(name)) => route.beyond_gap = Some(name),
+                    None => {}
+                }
             }
             let Some(name) = next.filter(|name| name.at <= until) else { break };
             route.names.push(name);

@@ -14,7 +14,7 @@ use crate::runtime::backup::{
 };
 
 /// The longest usual time from the first backup of a schedule to its first delta, milliseconds.
-const FIRST_DELTA_MS: u64 = 60_000;
+const FIRST_DELTA_MS: u64 = 2_000;
 
 /// Deltas that follow each other without a gap.
 #[derive(Debug, Clone, Default, Serialize)]

@@ -1,6 +1,6 @@
 //! The deltas of one cluster in a destination: `deltas-CLUSTER/FOLDER/NAME`.
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -11,7 +11,7 @@ use quoring_core::coordinator::{backups::chains::Name, clock_skew::MAX_CLOCK_SKE
 use super::name::{DeltaName, folder_name, folder_of_cluster};
 use crate::runtime::backup::{
     Error, Location,
-    error::Failure,
+    error::{Failure, within},
     scheduled::destination::{Destination, MAX_REMOVALS_IN_FLIGHT},
     storage::{Folder, failed},
 };
@@ -28,6 +28,8 @@ pub(crate) struct Deltas {
     location: Location,
     folder: Folder,
     cluster: u32,
+    /// The time limits of a listing, and of reading a file.
+    timeouts: Option<[Duration; 2]>,
     listed: Arc<Mutex<BTreeMap<u64, Arc<[DeltaName]>>>>,
 }
 
@@ -42,7 +44,13 @@ impl Deltas {
     pub(crate) fn of(destination: &Destination, cluster: u32) -> Self {
         let name = folder_of_cluster(cluster);
         let folder = destination.folder().child(&name);
-        Self { location: destination.place_of(&name), folder, cluster, listed: Arc::default() }
+        Self {
+            location: destination.place_of(&name),
+            folder,
+            cluster,
+            timeouts: None,
+            listed: Arc::default(),
+        }
     }
 
     /// Works as [`Self::of`], for the cluster that writes them.
@@ -51,6 +59,10 @@ impl Deltas {
         let deltas = Self::of(destination, Name::tag(cluster));
         deltas.folder.make().await.map_err(failed("write to", &deltas.location))?;
         Ok(deltas)
+    }
+
+    pub(crate) fn with_timeouts(self, listing: Duration, reading: Duration) -> Self {
+        Self { timeouts: Some([listing, reading]), ..self }
     }
 
     pub(super) fn is_of(&self, cluster: ClusterId) -> bool {
@@ -66,8 +78,19 @@ impl Deltas {
     }
 
     pub(super) async fn get(&self, name: DeltaName, part: u64) -> Result<Bytes, Error> {
-        let read = self.child(name.folder()).get(&name.file(part)).await;
-        read.map_err(failed(&format!("read {} in", name.file(part)), &self.location))
+        let read = async {
+            let read = self.child(name.folder()).get(&name.file(part)).await;
+            read.map_err(failed(&format!("read {} in", name.file(part)), &self.location))
+        };
+        within(self.timeouts.map(|timeouts| timeouts[1]), Box::pin(read)).await
+    }
+
+    async fn names(
+        &self,
+        list: impl Future<Output = Result<Vec<String>, Failure>>,
+    ) -> Result<Vec<String>, Error> {
+        let list = async { or_empty(list.await).map_err(failed("read", &self.location)) };
+        within(self.timeouts.map(|timeouts| timeouts[0]), Box::pin(list)).await
     }
 
     /// Writes a file of a delta durably. An empty mount point lacks the cluster's folder, so it gets no file.
@@ -95,7 +118,7 @@ impl Deltas {
     }
 
     pub(super) async fn folders(&self) -> Result<Vec<u64>, Error> {
-        let names = or_empty(self.folder.folders().await).map_err(failed("read", &self.location))?;
+        let names = self.names(self.folder.folders()).await?;
         let number = |name: &String| name.parse().ok().filter(|folder| folder_name(*folder) == *name);
         let mut folders: Vec<u64> = names.iter().filter_map(number).collect();
         folders.sort_unstable();
@@ -103,7 +126,7 @@ impl Deltas {
     }
 
     async fn files(&self, folder: u64) -> Result<Vec<String>, Error> {
-        or_empty(self.child(folder).names().await).map_err(failed("read", &self.location))
+        self.names(self.child(folder).names()).await
     }
 
     pub(super) async fn sizes(&self, folder: u64) -> Result<BTreeMap<String, u64>, Error> {

@@ -179,6 +179,31 @@ async fn a_route_passes_the_deltas_of_two_leaders_and_ends_at_a_gap() {
 }
 
 #[tokio::test]
+async fn a_stray_file_hides_nothing_and_a_copy_of_the_cluster_is_no_gap() {
+    let place = Place::new().await;
+    let none = &Cells::new();
+    let key = Some(&place.key);
+    let backup = place.back_up(0, 7, none).await;
+    place.write(1, 10, &[7], none).await;
+    let second = place.write(2, 20, &[10], none).await;
+    for number in [500, 5_000] {
+        let stray = DeltaName { number, at: Timestamp(START_MS - 1), cut: PinId(1), base: None };
+        place.deltas.put(stray, 0, "x".into()).await.unwrap();
+    }
+    assert_eq!(place.cuts((&backup).into()).await, (vec![10, 20], None));
+
+    // The cluster is booted from a snapshot of the time of its first delta.
+    let name = DeltaName { base: None, ..place.write(3, 31, &[10], none).await };
+    fs::rename(place.path(DeltaName { base: Some(PinId(10)), ..name }), place.path(name)).unwrap();
+    assert_eq!(place.deltas.beyond(second.into(), key).await, Ok(Some(Beyond::Fork(name))));
+    let beside = place.write(3, 30, &[20], none).await;
+    let after = place.write(4, 41, &[31], none).await;
+    place.deltas.list(0).await.unwrap();
+    assert_eq!(place.deltas.fork_beside(beside, key).await, Ok(Some(name)));
+    assert_eq!(place.deltas.fork_beside(after, key).await, Ok(None));
+}
+
+#[tokio::test]
 async fn no_changed_cut_or_foreign_file_passes() {
     let place = Place::new().await;
     let name = place.write(1, 2, &[1], &[(key_of(1), cell_of(b"v"))].into()).await;
