@@ -10,7 +10,7 @@
 //! the earlier cut shows `a` from an intent, and a recovery of another shard then aborts that transaction.
 //! No entry writes `a`, but the next backup must remove it.
 //!
-//! Whatever changes a shard in another way [ends](end) the log, and so removes all marks. An overflow does,
+//! Whatever changes a shard in another way ends the log, and so removes all marks. An overflow does,
 //! too. A key that is listed without need does no harm, because the backup only repeats its cell.
 
 use std::ops::{ControlFlow, Range};
