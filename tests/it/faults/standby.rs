@@ -198,7 +198,8 @@ async fn a_time_between_ordinary_backups_is_restored_and_no_gap_is_passed_over()
 
     sites.open_a_gap().await;
     until_named(&source.nodes[0], "BackupGap", None).await;
-    run(source, &format!("backup verify {} --at now", sites.from())).await.fails(1, &["gap between", "--at"]);
+    let refusal = run(source, &format!("backup verify {} --at now", sites.from())).await.exits(1).stderr;
+    assert!(refusal.contains("gap between") && refusal.contains("--at"), "{refusal}");
     run(source, "backup schedule --bytes-per-second 0B").await.exits(0);
     until_gone(&source.nodes[0], "BackupGap").await;
     sites.next_backup().await;
