@@ -47,6 +47,10 @@ async fn worker_of_another_cluster_is_not_adopted() {
         if response.status == 200 { Ok(()) } else { Err(response.text()) }
     })
     .await;
+    // A worker uses a map before it has stored it, and an older map would not let it serve without its
+    // coordinator. It takes one map at a time, so this answer follows the storing.
+    let again = InstallMap { map: map_of(worker).await };
+    assert_eq!(ask(worker, StoreId::default(), &again).await, Ok(()));
     cluster.any().put("/kv/whose", "ours").await.is(200);
 
     // It cannot be added, and a wrong command line does not let it in.
