@@ -82,8 +82,12 @@ const OF_TWO_SITES: [&str; 3] = ["QuoringStandbyLagging", "QuoringStandbyStopped
 #[ignore = "needs an outside program: .ci/test release"]
 async fn a_standby_raises_alerts_only_at_its_faults() {
     let sites = Sites::start("alerts-standby", 1).await;
-    let jobs = [("source", &sites.source.ports()[..]), ("standby", &sites.standby.ports())];
-    let Some(prometheus) = Prometheus::start(sites.source.dir.path(), &jobs) else { return };
+    let job = |name, cluster: &Cluster| {
+        let targets = [format!("127.0.0.1:{}", cluster.any().port)];
+        json!({ "job_name": name, "static_configs": [{ "targets": targets }] })
+    };
+    let jobs = json!([job("source", &sites.source), job("standby", &sites.standby)]);
+    let Some(prometheus) = Prometheus::with_jobs(sites.source.dir.path(), jobs) else { return };
     let until_data = async |query: &str| {
         let has_data = async || prometheus.has_data(query).await?.then_some(()).ok_or("no data".to_owned());
         eventually(query, HEAL, has_data).await
