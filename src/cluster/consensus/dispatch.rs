@@ -90,7 +90,7 @@ impl Host {
             method::COMMAND_AHEAD => reply.send(wire::answer(&self.inbox.keep(from, body))),
             method::APPEND | method::APPEND_WITH_GAPS => match self.read_append(from, method, body) {
                 Ok((session, replicated_index, request)) => {
-                    group.signals.replicated_index.set(replicated_index);
+                    group.signals.replicated_index.receive(replicated_index, &request);
                     if let Err(why) = group.check_room_for(&request, &self.intake) {
                         return reject(reply, why);
                     }
@@ -102,7 +102,7 @@ impl Host {
                 tokio::spawn(async move {
                     match wire::read_append(body) {
                         Ok((_, replicated_index, request)) => {
-                            group.signals.replicated_index.set(replicated_index);
+                            group.signals.replicated_index.receive(replicated_index, &request);
                             receiver::append_one(&group.raft, &group.follower, request, reply).await;
                         }
                         Err(malformed) => reject(reply, malformed.into()),

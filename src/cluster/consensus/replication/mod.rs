@@ -7,6 +7,7 @@ pub(crate) mod acks;
 pub(crate) mod ahead;
 pub(crate) mod pace;
 pub(crate) mod receiver;
+mod replicated_index;
 pub(crate) mod sender;
 mod session;
 pub(crate) mod signals;

@@ -11,7 +11,8 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use super::{
     ahead::Append,
     pace::Pace,
-    signals::{ReplicatedIndex, SentCommit, Signals},
+    replicated_index::ReplicatedIndex,
+    signals::{SentCommit, Signals},
 };
 use crate::cluster::{
     consensus::{

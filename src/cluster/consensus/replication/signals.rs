@@ -8,7 +8,7 @@ use std::sync::{
 use parking_lot::Mutex;
 use quoring_api::ids::NodeId;
 
-use super::{ahead::Outbox, pace::SentAppends, streams::Streams};
+use super::{ahead::Outbox, pace::SentAppends, replicated_index::ReplicatedIndex, streams::Streams};
 use crate::cluster::consensus::{snapshot::retention::Retention, types::LogId, wire::LeaderDownHint};
 
 /// What a group shares with its senders.
@@ -48,21 +48,6 @@ impl LeaderDown {
 
     pub(crate) fn get(&self) -> LeaderDownHint {
         Some(self.0.load(Ordering::Relaxed)).filter(|&leader| leader != 0).map(NodeId)
-    }
-}
-
-/// The replicated index: the last index that every member of a group is known to have. The leader computes it
-/// and sends it to the others with each append. 0 before anything is known.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct ReplicatedIndex(Arc<AtomicU64>);
-
-impl ReplicatedIndex {
-    pub(crate) fn set(&self, index: u64) {
-        self.0.store(index, Ordering::Relaxed);
-    }
-
-    pub(crate) fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
     }
 }
 
