@@ -1,5 +1,4 @@
-//! Removes what no continuous backup needs from a shard's log of changed keys, and ends that log with the
-//! schedule.
+//! Ends a shard's log of changed keys with the schedule, and removes the records of a log that has ended.
 
 use std::time::Duration;
 

@@ -182,6 +182,8 @@ fn append(state: &mut (impl State + ?Sized), group: GroupId, record: Bytes) -> R
     }
     state.put(keys::changed_record(group, counters.next), record);
     counters.next += 1;
+    // A mark that removed a whole interval's records would stall every replica at the same moment.
+    remove_needless(state, group, &mut counters, 1);
     store_counters(state, group, &counters);
     Ok(true)
 }
@@ -199,6 +201,10 @@ pub(super) fn apply(state: &mut impl State, shard: AnyShard, change: Change) -> 
     let group = shard.group;
     let mut marks: Marks = read(state, &keys::changed_marks(group))?;
     let mut counters = counters(state, group)?;
+    // The appends since the last mark may have been fewer than the records that it has made needless.
+    if remove_needless(state, group, &mut counters, TRIM_MAX_RECORDS) {
+        store_counters(state, group, &counters);
+    }
     let here = |cut| Mark { cut, number: counters.next, bytes: counters.bytes };
     match change {
         Change::Mark(cut, Marking { since, epoch }) => {
@@ -221,7 +227,7 @@ pub(super) fn apply(state: &mut impl State, shard: AnyShard, change: Change) -> 
         Change::Append(record) => drop(append(state, group, record)?),
         Change::Trim | Change::End(_) => {}
     }
-    trim(state, group)
+    Ok(())
 }
 
 fn locked_keys(view: &impl View, shard: AnyShard) -> Result<Record, Fatal> {
@@ -237,15 +243,17 @@ fn locked_keys(view: &impl View, shard: AnyShard) -> Result<Record, Fatal> {
     Ok(record)
 }
 
-fn trim(state: &mut impl State, group: GroupId) -> Result<(), Fatal> {
-    let mut counters = counters(state, group)?;
+/// Removes up to `most` records that no mark needs. Returns whether there were any.
+fn remove_needless(
+    state: &mut (impl State + ?Sized),
+    group: GroupId,
+    counters: &mut Counters,
+    most: u64,
+) -> bool {
     let needless = counters.needless();
-    if !needless.is_empty() {
-        counters.first = needless.end.min(needless.start + TRIM_MAX_RECORDS);
-        (needless.start..counters.first).for_each(|number| state.delete(keys::changed_record(group, number)));
-        store_counters(state, group, &counters);
-    }
-    Ok(())
+    counters.first = needless.end.min(needless.start + most);
+    (needless.start..counters.first).for_each(|number| state.delete(keys::changed_record(group, number)));
+    !needless.is_empty()
 }
 
 /// Returns whether the shard logs its changed keys.
@@ -253,9 +261,10 @@ pub fn is_on(view: &impl View, shard: AnyShard) -> Result<bool, Fatal> {
     Ok(counters(view, shard.group)?.oldest.is_some())
 }
 
-/// Returns whether [`Change::Trim`] has work.
+/// Returns whether records wait for [`Change::Trim`]. A log that is on trims itself.
 pub fn has_needless_records(view: &impl View, shard: AnyShard) -> Result<bool, Fatal> {
-    Ok(!counters(view, shard.group)?.needless().is_empty())
+    let counters = counters(view, shard.group)?;
+    Ok(counters.oldest.is_none() && !counters.needless().is_empty())
 }
 
 /// Gives the child of a split the marks, and the records that they need.

@@ -161,6 +161,23 @@ fn whatever_the_log_cannot_follow_removes_its_marks_and_then_its_records() {
 }
 
 #[test]
+fn later_writes_remove_needless_records_one_by_one_and_the_next_mark_removes_the_rest() {
+    let mut keys = Keys::new();
+    let records = |keys: &Keys| {
+        keys.keys().filter(|key| key.starts_with(&keys::changed_counters(SHARD.group))).count() - 2
+    };
+    let mark = |cut| Change::Mark(PinId(cut), Marking { since: Some(PinId(cut - 1)), ..MARKING });
+    change(&mut keys, mark(1));
+    (0..10).for_each(|row| commit(&mut keys, SHARD, write(row, put("c", "v", None), None), 1));
+    (2..=3).for_each(|cut| change(&mut keys, mark(cut)));
+    assert_eq!(records(&keys), 10);
+    (0..4).for_each(|row| commit(&mut keys, SHARD, write(row, put("c", "w", None), None), 1));
+    assert_eq!((records(&keys), listed(&keys, SHARD, KeyRange::FULL, 2).len()), (10, 4));
+    change(&mut keys, mark(4));
+    assert_eq!(records(&keys), 4);
+}
+
+#[test]
 fn failed_backups_never_displace_the_mark_of_the_last_good_one() {
     let mut keys = Keys::new();
     for cut in 0..2 * MAX_MARKS as u64 {
