@@ -1,6 +1,6 @@
 //! `quoring backup list`: the backups in a destination, or the jobs of a cluster.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 use indicatif::HumanBytes;
@@ -15,6 +15,7 @@ use crate::{
         show::or_dash,
         table,
     },
+    cluster::diagnosis::words,
     runtime::backup::{
         Error, Key,
         deltas::{self, Span},
@@ -58,7 +59,10 @@ impl List {
         if !spans.is_empty() {
             print_line("")?;
             let rows: Vec<_> = spans.iter().map(span_row).collect();
-            table::print(&["CONTINUOUS FROM", "TO", "CLUSTER", "DELTAS", "SIZE", "RESTORABLE FROM"], &rows)?;
+            table::print(
+                &["CONTINUOUS FROM", "TO", "CLUSTER", "DELTAS", "SIZE", "LONGEST PAUSE", "RESTORABLE FROM"],
+                &rows,
+            )?;
         }
         let whole = all.iter().filter(|backup| backup.chain == State::Whole).count();
         print_line(&format!(
@@ -83,7 +87,8 @@ impl List {
 fn span_row(span: &Span) -> Vec<String> {
     let Span { from, to, cluster, .. } = span.clone();
     let since = or_dash(span.restorable_since.as_ref());
-    vec![from, to, cluster, span.deltas.to_string(), HumanBytes(span.bytes).to_string(), since]
+    let pause = words::duration(Duration::from_millis(span.longest_pause_ms)).to_string();
+    vec![from, to, cluster, span.deltas.to_string(), HumanBytes(span.bytes).to_string(), pause, since]
 }
 
 fn row(backup: &Listed) -> Vec<String> {

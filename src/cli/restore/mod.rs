@@ -51,7 +51,8 @@ use crate::{
 /// A new cluster may have any number of nodes and shards. It takes the settings that its data and clients
 /// need, such as partitioner and allowed_hosts, from the backup, unless its cluster.toml sets them. Each
 /// difference is printed. The cluster serves no data until the restore is complete. To resume an interrupted
-/// restore, run the same command again.
+/// restore, run the same command again. If --at was relative, give it the time of the backup instead, which
+/// the first run has printed.
 ///
 /// The nodes of cluster.toml are started and left running. Start nodes on other machines with --restore, and
 /// name one of them with --server.
@@ -87,7 +88,7 @@ pub(super) struct Restore {
     tls: bool,
     /// Make the new cluster a standby of the cluster whose schedule writes to FROM, and keep it current
     #[arg(long)]
-    follow: bool,
+    pub(super) follow: bool,
     /// Open a standby with the newest whole backup; asks first if the source still writes backups
     #[arg(long)]
     promote: bool,

@@ -3,11 +3,12 @@
 use std::{
     io::{self, Write as _},
     path::PathBuf,
+    time::Duration,
 };
 
 use clap::Args;
 use indicatif::HumanBytes;
-use quoring_api::{command::Timestamp, ids::ClusterId, text::printable};
+use quoring_api::{command::Timestamp, format::ClusterVersion, ids::ClusterId, text::printable};
 use quoring_core::{
     config::BackupPolicy,
     coordinator::{backups::chains::Name, status::rfc3339},
@@ -27,6 +28,9 @@ use crate::{
     },
     tools::restore::standby::{Follower, Link},
 };
+
+/// A backup is near a later time for this many intervals of its schedule, because the next one may be late.
+const NEAR_INTERVALS: u64 = 2;
 
 /// The backup to read.
 #[derive(Debug, Args)]
@@ -118,6 +122,7 @@ impl Source {
         if delta.is_some() && backup.manifest().head.at != at {
             return Err(Failure::NotFound(format!("{} was deleted", self.from)));
         }
+        warn_if_distant(&backup, at);
         let (place, moment) = (backup.chain()[0].0, rfc3339(backup.manifest().head.at));
         tell(&format!("using the backup {place} of {moment}, the newest up to {}", rfc3339(at)));
         Ok((backup, key))
@@ -139,22 +144,46 @@ async fn add_deltas(
     }
     let destination = Destination::open(from).await.map_err(failed)?;
     let deltas = Deltas::of(&destination, Name::tag(backup.manifest().head.cluster));
-    let earlier = |error: Error| {
-        failed(format!("{error}; or choose an earlier time, such as --at {}", rfc3339(origin.at)))
+    let earlier = |error: Error, good: Timestamp| {
+        failed(format!("{error}; or choose an earlier time, such as --at {}", rfc3339(good)))
     };
-    let Route { names, beyond_gap } = deltas.route(origin, at, key).await.map_err(earlier)?;
+    let route = deltas.route(origin, at, key).await;
+    let Route { names, beyond_gap, .. } = route.map_err(|error| earlier(error, origin.at))?;
     if let Some(later) = beyond_gap {
         let last = names.last().map_or(origin.at, |name| name.at);
         // A schedule that was not continuous yet has promised no more than its own interval.
         let interval_ms = BackupPolicy::in_backup(&backup.settings()).map_or(0, |policy| policy.every_ms);
-        if later.at <= at || at.0 > last.0 + 2 * interval_ms {
+        if later.at <= at || at.0 > last.0 + NEAR_INTERVALS * interval_ms {
             let [last, later] = [last, later.at].map(rfc3339);
             return Err(failed(format!(
                 "the backups have a gap between {last} and {later}; choose --at {last}, or a time after the next ordinary backup"
             )));
         }
     }
-    deltas::fold(backup, &deltas, &names, key).await.map_err(earlier)
+    match deltas::fold(backup, &deltas, &names, key).await {
+        Ok(backup) => Ok(backup),
+        Err(error) => {
+            Err(earlier(error, deltas.last_readable(&names, key).await.map_or(origin.at, |it| it.at)))
+        }
+    }
+}
+
+/// Warns if a continuous schedule has left no backup near a time. Nothing shows whether the schedule wrote
+/// none then, as in an outage, or whether all later deltas are lost.
+fn warn_if_distant(backup: &Backup, at: Timestamp) {
+    let policy = BackupPolicy::in_backup(&backup.settings());
+    let Some(policy) = policy.filter(|it| it.is_continuous(ClusterVersion::CONTINUOUS_BACKUPS)) else {
+        return;
+    };
+    let distance_ms = at.min(Clock::system().wall()).0.saturating_sub(backup.manifest().head.at.0);
+    if distance_ms > NEAR_INTERVALS * policy.every_ms {
+        let [distance, interval] =
+            [distance_ms, policy.every_ms].map(Duration::from_millis).map(words::duration);
+        warn(&format!(
+            "the newest backup is {distance} older than that time, although the schedule's interval is \
+             {interval}; the writes in between are missing"
+        ));
+    }
 }
 
 async fn open_one(from: &Location, key: Option<&Key>) -> Result<Backup, Failure> {

@@ -53,7 +53,10 @@ pub enum Refused {
     )]
     NotAwaited,
     /// It is bound to another backup.
-    #[error("this cluster's restore began with another backup: name that one, or begin on empty directories")]
+    #[error(
+        "this cluster's restore began with another backup: name that one, by the place or the time that the \
+         first run has printed, or begin on empty directories"
+    )]
     OtherBackup,
     /// It has another partitioner than this one of the backup.
     #[error("the backup needs a new cluster with partitioner = \"{}\"", format!("{:?}", .0).to_lowercase())]

@@ -3,7 +3,7 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use quoring_api::{command::Timestamp, ids::ClusterId};
+use quoring_api::{command::Timestamp, ids::ClusterId, time::rfc3339};
 use quoring_core::{
     config::BackupPolicy,
     coordinator::backups::{Job, JobState, chains::Name},
@@ -87,10 +87,19 @@ async fn reach(
     if origin.at >= at {
         return Ok(Verdict::Unknown);
     }
-    let last = deltas.route(origin, at, key.as_ref()).await?.names.pop();
+    let mut route = deltas.route(origin, at, key.as_ref()).await?;
+    deltas.end_at_missing_file(&mut route).await?;
+    let last = route.names.pop();
     if last.is_some_and(|last| last.at == at) {
         return Ok(Verdict::Whole(backup));
     }
-    let why = "a delta is missing, or a shard has lost track of its changes".to_owned();
+    let why = match route.is_forked {
+        true => format!(
+            "this cluster is a copy, or was booted from an older snapshot, and lacks writes that `quoring \
+             restore --at {}` still finds",
+            rfc3339(last.map_or(origin.at, |last| last.at))
+        ),
+        false => "a file of a delta is missing, or a shard has lost track of its changes".to_owned(),
+    };
     Ok(Verdict::Gap(Gap { after: last, why }))
 }

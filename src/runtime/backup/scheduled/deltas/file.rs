@@ -5,9 +5,10 @@
 //! ```
 //!
 //! The [frames](crate::runtime::backup::frame) are those of a backup, with kinds of their own. The bytes are
-//! cut into files of equal size. The first file is written last, so a delta appears as a whole.
+//! cut into files of equal size, and one shorter file ends them. The first file is written last, so a delta
+//! appears as a whole.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use quoring_api::{
@@ -88,9 +89,9 @@ impl Encoder {
     /// Adds a piece, or the end. Returns the files to write next, with their numbers.
     pub(crate) async fn push(&mut self, piece: Option<Piece>) -> Result<Vec<(u64, Bytes)>, Error> {
         self.add_frame(Kind::DeltaPiece, format::encode_plain(&piece, &[])).await?;
-        let least = if piece.is_some() { PART_BYTES as usize } else { 1 };
+        let count = self.buffer.len() / PART_BYTES as usize + usize::from(piece.is_none());
         let mut files = Vec::new();
-        while self.buffer.len() >= least {
+        for _ in 0..count {
             let file = self.buffer.split_to(self.buffer.len().min(PART_BYTES as usize)).freeze();
             match self.files {
                 0 => self.first = Some(file),
@@ -110,6 +111,11 @@ impl Encoder {
         self.buffer.extend_from_slice(&frame);
         Ok(())
     }
+}
+
+/// Returns whether the files of a folder, with their sizes, include all of a delta's.
+pub(super) fn has_all_files(name: DeltaName, sizes: &BTreeMap<String, u64>) -> bool {
+    (0..).map_while(|part| sizes.get(&name.file(part))).any(|bytes| *bytes < PART_BYTES)
 }
 
 /// A stored delta, and a cursor in it. A clone has a cursor of its own.

@@ -6,6 +6,7 @@ use quoring_api::{command::Timestamp, ids::PinId};
 use quoring_core::coordinator::standby::Point;
 
 use super::{
+    file::has_all_files,
     name::{DeltaName, folder_of},
     store::{Deltas, LEADER_CLOCKS_MS},
 };
@@ -64,6 +65,8 @@ pub(crate) struct Route {
     pub(crate) names: Vec<DeltaName>,
     /// The first later delta, if a gap lies before it.
     pub(crate) beyond_gap: Option<DeltaName>,
+    /// Whether that delta begins another history.
+    pub(crate) is_forked: bool,
 }
 
 impl Deltas {
@@ -168,6 +171,24 @@ impl Deltas {
         Ok(false)
     }
 
+    /// Returns the first delta of another history that has begun after a backup, even behind a gap.
+    pub(crate) async fn fork_after(
+        &self,
+        from: Origin,
+        key: Option<&Key>,
+    ) -> Result<Option<DeltaName>, Error> {
+        let near = self.around(from.at).await?;
+        let Some(first) = near.0[near.1..].iter().map(DeltaName::folder).min() else { return Ok(None) };
+        for folder in self.folders().await?.into_iter().filter(|folder| *folder >= first) {
+            for &name in self.list(folder).await?.iter().filter(|name| name.at > from.at) {
+                if self.is_fork(name, key).await? {
+                    return Ok(Some(name));
+                }
+            }
+        }
+        Ok(None)
+    }
+
     /// Returns the first delta of another history that has begun shortly before this delta. Two copies of a
     /// cluster that run at once give the same numbers.
     pub(crate) async fn fork_beside(
@@ -212,7 +233,11 @@ impl Deltas {
             if next.is_none() {
                 match self.beyond(from, key).await? {
                     Some(Beyond::Follows(name)) => next = Some(name),
-                    Some(Beyond::Gap(name) | Beyond::Fork(name)) => route.beyond_gap = Some(name),
+                    Some(Beyond::Gap(name)) => route.beyond_gap = Some(name),
+                    Some(Beyond::Fork(name)) => {
+                        route.beyond_gap = Some(name);
+                        route.is_forked = true;
+                    }
                     None => {}
                 }
             }
@@ -221,5 +246,36 @@ impl Deltas {
             from = name.into();
         }
         Ok(route)
+    }
+
+    /// Ends a route before the first delta that lacks one of its files. It reads only names and sizes.
+    pub(crate) async fn end_at_missing_file(&self, route: &mut Route) -> Result<(), Error> {
+        let mut whole = 0;
+        for names in route.names.chunk_by(|one, next| one.folder() == next.folder()) {
+            let sizes = self.sizes(names[0].folder()).await?;
+            let count = names.iter().take_while(|name| has_all_files(**name, &sizes)).count();
+            whole += count;
+            if count < names.len() {
+                break;
+            }
+        }
+        if let Some(&name) = route.names.get(whole) {
+            route.names.truncate(whole);
+            route.beyond_gap = Some(name);
+            route.is_forked = false;
+        }
+        Ok(())
+    }
+
+    /// Returns the last of these deltas before the first one that cannot be read. It reads every byte.
+    pub(crate) async fn last_readable(&self, names: &[DeltaName], key: Option<&Key>) -> Option<DeltaName> {
+        let mut last = None;
+        for &name in names {
+            if async { self.open(name, key).await?.verify().await }.await.is_err() {
+                break;
+            }
+            last = Some(name);
+        }
+        last
     }
 }

@@ -5,6 +5,7 @@ use quoring_core::coordinator::backups::chains::Name;
 use serde::Serialize;
 
 use super::{
+    file::has_all_files,
     name::{DeltaName, cluster_of_folder},
     store::Deltas,
 };
@@ -25,6 +26,8 @@ pub(crate) struct Span {
     pub(crate) to: String,
     pub(crate) deltas: u64,
     pub(crate) bytes: u64,
+    /// The longest time between two of the deltas. An outage of the cluster or the destination raises it.
+    pub(crate) longest_pause_ms: u64,
     /// The time from which a restore can use the span: that of its first whole ordinary backup.
     pub(crate) restorable_since: Option<String>,
 }
@@ -42,8 +45,9 @@ pub(crate) async fn spans(location: &Location, ordinary: &[Listed]) -> Result<Ve
         // These are the cuts of the last two numbers. One number may have several deltas.
         let mut recent: Vec<(u64, PinId)> = Vec::new();
         for folder in deltas.folders().await? {
-            for file in deltas.sizes(folder).await? {
-                if let Some(name) = DeltaName::parse(&file.0) {
+            let sizes = deltas.sizes(folder).await?;
+            for file in &sizes {
+                if let Some(name) = DeltaName::parse(file.0).filter(|name| has_all_files(*name, &sizes)) {
                     recent.retain(|earlier| earlier.0 + 1 >= name.number);
                     if !recent.iter().any(|earlier| Some(earlier.1) == name.base) {
                         spans.push(Span {
@@ -54,11 +58,14 @@ pub(crate) async fn spans(location: &Location, ordinary: &[Listed]) -> Result<Ve
                     }
                     recent.push((name.number, name.cut));
                     if let Some(span) = spans.last_mut() {
+                        let pause_ms =
+                            parse_time_ms(&span.to).map_or(0, |last| name.at.0.saturating_sub(last));
+                        span.longest_pause_ms = span.longest_pause_ms.max(pause_ms);
                         span.to = rfc3339(name.at);
                         span.deltas += 1;
                     }
                 }
-                if let Some(span) = spans.last_mut().filter(|_| DeltaName::of_any_file(&file.0).is_some()) {
+                if let Some(span) = spans.last_mut().filter(|_| DeltaName::of_any_file(file.0).is_some()) {
                     span.bytes += file.1;
                 }
             }

@@ -196,6 +196,8 @@ async fn a_stray_file_hides_nothing_and_a_copy_of_the_cluster_is_no_gap() {
     let name = DeltaName { base: None, ..place.write(3, 31, &[10], none).await };
     fs::rename(place.path(DeltaName { base: Some(PinId(10)), ..name }), place.path(name)).unwrap();
     assert_eq!(place.deltas.beyond(second.into(), key).await, Ok(Some(Beyond::Fork(name))));
+    assert_eq!(place.deltas.fork_after((&backup).into(), key).await, Ok(Some(name)));
+    assert_eq!(place.deltas.fork_after(name.into(), key).await, Ok(None));
     let beside = place.write(3, 30, &[20], none).await;
     let after = place.write(4, 41, &[31], none).await;
     place.deltas.list(0).await.unwrap();
@@ -225,10 +227,19 @@ async fn a_large_delta_needs_all_of_its_files() {
     let place = Place::new().await;
     let mut noise = vec![0_u8; 2 * PART_BYTES as usize];
     rand::fill(&mut noise[..]);
+    let first = place.write(0, 1, &[], &Cells::new()).await;
     let name = place.write(1, 2, &[1], &[(key_of(1), cell_of(&noise))].into()).await;
-    place.verify(name).await.unwrap();
+    let names = [first, name, place.write(2, 3, &[2], &Cells::new()).await];
+    let whole = async || {
+        let mut route = Route { names: names.into(), ..Route::default() };
+        place.deltas.end_at_missing_file(&mut route).await.unwrap();
+        let spans = spans(&Location::Path(place.dir.path().into()), &[]).await.unwrap();
+        let spans: Vec<_> = spans.iter().map(|span| (span.deltas, span.longest_pause_ms)).collect();
+        (route.names.len(), spans, place.deltas.last_readable(&names, Some(&place.key)).await)
+    };
+    assert_eq!(whole().await, (3, vec![(3, 60_000)], Some(names[2])));
     fs::remove_file(place.path(name).with_file_name(name.file(2))).unwrap();
-    place.verify(name).await.unwrap_err();
+    assert_eq!(whole().await, (1, vec![(1, 0), (1, 0)], Some(first)));
 }
 
 #[tokio::test]
