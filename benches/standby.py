@@ -30,9 +30,6 @@ EVERY_SECONDS = 5
 RATE = 500
 VALUE_BYTES = 100
 
-# A promotion waits until the source's next delta is overdue by this time.
-GRACE_SECONDS = 5
-
 # A turn's load begins after a delta, and is measured for one interval from this long after that delta's moment. So the
 # measurement covers the whole next delta, which holds the changes of nearly a whole interval, and no other delta.
 LEAD_SECONDS = 3.5
@@ -281,24 +278,20 @@ def count_up(connection: http.client.HTTPConnection) -> list[float]:
     return times
 
 
-def promote(standby: Cluster, destination: Destination, pool: concurrent.futures.Executor) -> tuple[float, float]:
-    """Returns the seconds until the first write, and those of them in which the command waited for the source."""
+def promote(standby: Cluster, destination: Destination) -> float:
+    """Returns the seconds until the first write."""
     begun, connection = time.time(), standby.connect()
     command = standby.start("restore", str(destination.path), "--promote")
-    heard = pool.submit(lambda: [(time.time(), line) for line in command.stdout or []])
 
     def has_written() -> bool:
         if command.poll():
-            raise Failure(f"the promotion has failed: {''.join(line for _, line in heard.result())}")
+            finish(command)
         return ask(connection, "PUT", "/kv/first", "x") is not None
 
     wait_for("the first write", has_written, POLL_SECONDS)
     seconds = time.time() - begun
-    # The command announces the beginning of its wait, but not the end.
-    overdue = destination.newest().moment + EVERY_SECONDS + GRACE_SECONDS
-    waited = sum(overdue - at for at, line in heard.result() if line.startswith("waiting up to"))
     finish(command)
-    return seconds, max(0, waited)
+    return seconds
 
 
 def follow_and_promote(
@@ -340,7 +333,7 @@ def follow_and_promote(
             killed = time.time()
             source.kill()
         load.kill()
-        seconds, waited = promote(standby, destination, pool)
+        seconds = promote(standby, destination)
         times, kept = counted.result(), ask(connection, "GET", "/kv/count")
         if kept is None:
             raise Failure("the promoted standby has none of the counted writes")
@@ -348,7 +341,6 @@ def follow_and_promote(
     yield Figure("1. writes lost with the site, s", killed - times[min(int(kept), len(times) - 1)])
     yield Figure("     at most this much more if killed while it writes a delta", last.seconds + MARGIN_SECONDS)
     yield Figure("2. from --promote to the first write, s", seconds)
-    yield Figure(f"     of that, the wait for the source ({EVERY_SECONDS} s more if killed just after a delta)", waited)
     yield Figure("4. one delta at the standby: total CPU of nodes and follower in an interval, ms", used, 0, True)
     yield Figure("   that less an interval with an empty delta, ms (a noisy difference)", used - idle, 0, True)
     yield Figure("   read by the follower, kB", read, 0, True)
