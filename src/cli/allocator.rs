@@ -6,6 +6,8 @@ use std::{env, os::unix::process::CommandExt as _, process::Command};
 /// largest requests leave 200 MiB of it, which a container of 512 MiB does not survive.
 const MIN_RETAINING_MEMORY_BYTES: u64 = 1 << 30;
 
+const NO_HUGE_PAGES: (&str, &str) = ("MIMALLOC_ALLOW_THP", "0");
+
 /// Returns the variables that are set unless the user has set them:
 ///
 /// - Freed memory is kept for ten seconds, which is longer than a memtable takes to fill under load. After
@@ -17,14 +19,23 @@ const MIN_RETAINING_MEMORY_BYTES: u64 = 1 << 30;
 /// jemalloc, with huge pages, is no faster than mimalloc.
 fn options(memory_bytes: u64) -> [(&'static str, &'static str); 2] {
     let purge_delay_ms = if memory_bytes < MIN_RETAINING_MEMORY_BYTES { "0" } else { "10000" };
-    [("MIMALLOC_PURGE_DELAY", purge_delay_ms), ("MIMALLOC_ALLOW_THP", "0")]
+    [("MIMALLOC_PURGE_DELAY", purge_delay_ms), NO_HUGE_PAGES]
 }
 
 /// Restarts this process with the allocator's options. Call this before anything else. If it fails, the node
 /// only uses more memory, or is slower.
 pub(super) fn configure(memory_bytes: u64) {
-    let missing: Vec<_> =
-        options(memory_bytes).into_iter().filter(|(name, _)| env::var_os(name).is_none()).collect();
+    restart_with(&options(memory_bytes));
+}
+
+/// Works as [`configure`], for a standby's follower. With huge pages, each small allocation in a new place
+/// would add 2 MiB to a process that runs for months.
+pub(super) fn avoid_huge_pages() {
+    restart_with(&[NO_HUGE_PAGES]);
+}
+
+fn restart_with(options: &[(&str, &str)]) {
+    let missing: Vec<_> = options.iter().copied().filter(|(name, _)| env::var_os(name).is_none()).collect();
     if missing.is_empty() {
         return;
     }

@@ -120,7 +120,7 @@ async fn up(launcher: &Launcher, options: UpOptions, in_background: bool) -> Res
         if started.ready() {
             // The restore has ended without removing its mark.
             launcher.end_restore()?;
-        } else if options.wait {
+        } else if options.wait && launcher.standby().await.is_none() {
             return Err(Failure::Failed(
                 "the restore is not complete: repeat your quoring restore command".into(),
             ));

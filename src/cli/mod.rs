@@ -162,6 +162,8 @@ pub fn main() -> ExitCode {
     };
     if let Some(node) = cli.command.node() {
         allocator::configure(crate::runtime::memory::budgets::init(node.memory));
+    } else if matches!(&cli.command, Command::Restore(restore) if restore.follow) {
+        allocator::avoid_huge_pages();
     }
     let filter = cli.log.as_deref().unwrap_or(cli.command.default_log());
     let log_file = cli.command.node().and_then(|node| node.log_file.as_deref());

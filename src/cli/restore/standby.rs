@@ -1,10 +1,10 @@
 //! `quoring restore --follow` and `--promote`.
 
-use std::{sync::Arc, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use hyper::{Method, http::uri::PathAndQuery};
-use quoring_api::{command::Timestamp, format, text::printable, time::rfc3339};
+use quoring_api::{format, text::printable, time::rfc3339};
 use quoring_client::{Request, Target, TargetError};
 use quoring_core::coordinator::standby::Standby;
 use serde::Deserialize;
@@ -116,6 +116,7 @@ fn is_denied(error: &Error) -> bool {
 /// Takes the newest whole backup, and opens the cluster.
 pub(super) async fn promote(mut follower: Follower, is_confirmed: bool) -> Result<(), Failure> {
     follower.set_patience(Duration::MAX);
+    let mut has_looked = false;
     let mut is_agreed = false;
     loop {
         let end = catch_up(&mut follower, is_confirmed).await?;
@@ -126,17 +127,14 @@ pub(super) async fn promote(mut follower: Follower, is_confirmed: bool) -> Resul
             if let End::Blocked(why) | End::Unreachable(why) = &end {
                 risks.push(format!("the standby can reach only {}: {why}", rfc3339(reached.at)));
             }
-            if !matches!(end, End::Unreachable(_)) {
-                risks.extend(life_of_source(&mut follower, &state, is_confirmed).await);
-                let other = follower.newcomer(reached.at).await;
-                risks.extend(other.map(|it| {
-                    format!("the cluster {it:08x} writes there now, and may be another promoted standby")
-                }));
+            let looks = !mem::replace(&mut has_looked, true) && !matches!(end, End::Unreachable(_));
+            if looks && let Err(error) = note_writers(&mut follower, &state, is_confirmed, &mut risks).await {
+                risks.push(format!("nothing shows whether the source still writes backups: {error}"));
             }
             agree(&risks, is_confirmed)?;
-            is_agreed = true;
+            is_agreed = !risks.is_empty();
             // The source may have written more meanwhile.
-            if matches!(end, End::Newest) {
+            if looks && matches!(end, End::Newest) {
                 continue;
             }
         }
@@ -195,18 +193,36 @@ async fn catch_up(follower: &mut Follower, is_confirmed: bool) -> Result<End, Fa
     }
 }
 
+/// Adds a risk for each cluster that may still write to the destination.
+async fn note_writers(
+    follower: &mut Follower,
+    state: &Standby,
+    is_confirmed: bool,
+    risks: &mut Vec<String>,
+) -> Result<(), backup::Error> {
+    risks.extend(life_of_source(follower, state, is_confirmed).await?);
+    if let Some(reached) = &state.reached
+        && let Some(other) = follower.other_writer(reached.at).await?
+    {
+        risks.push(format!("the cluster {other:08x} writes there now, and may be another promoted standby"));
+    }
+    Ok(())
+}
+
 /// Returns a warning if the source may still run. Unless that is confirmed, it waits until the source's next
 /// backup is overdue.
-async fn life_of_source(follower: &mut Follower, state: &Standby, is_confirmed: bool) -> Option<String> {
-    let interval = Duration::from_millis(state.interval_ms()?);
-    let last = follower.last_sign_of_source().await.ok()??;
-    let age = |at: Timestamp| Duration::from_millis(Clock::system().wall().0.saturating_sub(at.0));
-    let left = (interval + SOURCE_GRACE).checked_sub(age(last))?;
+async fn life_of_source(
+    follower: &mut Follower,
+    state: &Standby,
+    is_confirmed: bool,
+) -> Result<Option<String>, backup::Error> {
+    let Some(interval) = state.interval_ms().map(Duration::from_millis) else { return Ok(None) };
+    let last = follower.last_sign_of_source().await?;
+    let age = Duration::from_millis(Clock::system().wall().0.saturating_sub(last.0));
+    let Some(left) = (interval + SOURCE_GRACE).checked_sub(age) else { return Ok(None) };
     if is_confirmed || interval >= MAX_AWAITED_INTERVAL {
-        return Some(format!(
-            "the source may still be writing backups: its last one is {} old",
-            words::duration(age(last))
-        ));
+        let age = words::duration(age);
+        return Ok(Some(format!("the source may still be writing backups: its last one is {age} old")));
     }
     if let Some(mut terminal) = question::terminal() {
         let seconds = left.as_secs() + 1;
@@ -216,11 +232,15 @@ async fn life_of_source(follower: &mut Follower, state: &Standby, is_confirmed: 
     let until = Instant::now() + left;
     while Instant::now() < until {
         sleep(FOLLOW_INTERVAL.min(until - Instant::now())).await;
-        if let Some(newer) = follower.last_sign_of_source().await.ok()?.filter(|newer| *newer != last) {
-            return Some(format!("the source is still writing backups, most recently at {}", rfc3339(newer)));
+        let newest = follower.last_sign_of_source().await?;
+        if newest != last {
+            return Ok(Some(format!(
+                "the source is still writing backups, most recently at {}",
+                rfc3339(newest)
+            )));
         }
     }
-    None
+    Ok(None)
 }
 
 fn agree(risks: &[String], is_confirmed: bool) -> Result<(), Failure> {

@@ -45,8 +45,9 @@ pub(super) fn findings(roles: &Roles) -> Vec<Finding> {
             STANDBY_STOPPED,
             format!("the standby has stopped following, {lag} behind its source: {problem}"),
             format!(
-                "repair the destination, or have the source take a backup by its schedule's --now; \
-                 the standby then goes on by itself; to see the backups, run `quoring backup list {from}`"
+                "repair the destination, or have the source take a backup by its schedule's --now; the standby \
+                 then goes on by itself, unless another history has begun; to see the backups, run \
+                 `quoring backup list {from}`"
             ),
         ),
         (None, StandbyState::Loading) => {

@@ -13,6 +13,7 @@ use futures_util::{
     future::{select_ok, try_join},
     stream::FuturesUnordered,
 };
+use quoring_api::bodies::standby::{StandbyState, StandbyStatus};
 use quoring_client::{self as client, Client};
 use quoring_core::coordinator::status::Cluster;
 use tokio::{
@@ -280,7 +281,9 @@ impl Launcher {
         let nodes = self.nodes();
         let mut all: FuturesUnordered<_> = nodes
             .iter()
-            .map(|spec| async move { (spec, wait_until_answering(self.probe(spec), options.wait).await) })
+            .map(|spec| async move {
+                (spec, wait_until_answering(self.probe(spec), options.wait, self.is_restoring()).await)
+            })
             .collect();
         loop {
             tokio::select! {
@@ -371,9 +374,9 @@ impl Launcher {
                         let log = node.log_tail();
                         return Err(Error::Failed(format!("{} stopped while it started{how}{log}", node.spec)));
                     }
-                    answer = wait_until_answering(client, ready) => answer,
+                    answer = wait_until_answering(client, ready, self.is_restoring()) => answer,
                 };
-                let answered = answer.is_ok();
+                let answered = matches!(answer, Ok(Answer::AsAwaited));
                 report_answer(&node.spec, Some(node.process.pid()), answer, ready, report);
                 Ok(answered)
             })
@@ -412,14 +415,15 @@ fn spawn(mut command: Command, log: File) -> std::io::Result<(Child, Process)> {
 fn report_answer(
     spec: &Spec,
     pid: Option<u32>,
-    answer: Result<(), client::Error>,
+    answer: Result<Answer, client::Error>,
     ready: bool,
     report: Report<'_>,
 ) {
     let pid = pid.map(|pid| format!(" (process {pid})")).unwrap_or_default();
     match answer {
-        Ok(()) if ready => report(&format!("{spec} is ready: {}{pid}", spec.server())),
-        Ok(()) => report(&format!("{spec} is running: {}{pid}", spec.server())),
+        Ok(Answer::Standby) => report(&format!("{spec} is a standby: {}{pid}", spec.server())),
+        Ok(Answer::AsAwaited) if ready => report(&format!("{spec} is ready: {}{pid}", spec.server())),
+        Ok(Answer::AsAwaited) => report(&format!("{spec} is running: {}{pid}", spec.server())),
         Err(error) => report(&format!(
             "{spec} is not ready after {} s and keeps running: {error}; its log: {}",
             READY_TIMEOUT.as_secs(),
@@ -428,14 +432,29 @@ fn report_answer(
     }
 }
 
+enum Answer {
+    AsAwaited,
+    /// The node will not be ready before its promotion.
+    Standby,
+}
+
 /// Waits until a node answers, or, with `ready`, until it is ready, for at most [`READY_TIMEOUT`].
-async fn wait_until_answering(client: Client, ready: bool) -> Result<(), client::Error> {
+async fn wait_until_answering(
+    client: Client,
+    ready: bool,
+    is_restoring: bool,
+) -> Result<Answer, client::Error> {
     let deadline = Instant::now() + READY_TIMEOUT;
+    let follows =
+        |status: StandbyStatus| matches!(status.state, StandbyState::Loading | StandbyState::Following);
     loop {
         let answer = if ready { client.ready().await } else { client.healthy().await };
         match answer {
+            Err(_) if ready && is_restoring && client.standby().await.is_ok_and(follows) => {
+                return Ok(Answer::Standby);
+            }
             Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-            answer => return answer,
+            answer => return answer.map(|()| Answer::AsAwaited),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::down::Local;
-use crate::harness::{Http, S3, Spec, set_authority};
+use crate::harness::{HEAL, Http, S3, Spec, eventually, set_authority, spawn_quoring};
 
 #[tokio::test]
 async fn an_encrypted_chain_brings_back_a_table_and_then_a_cluster_with_its_tokens() {
@@ -18,6 +18,31 @@ async fn an_encrypted_chain_brings_back_a_table_and_then_a_cluster_with_its_toke
 async fn an_encrypted_chain_in_s3_brings_back_a_table_and_then_a_cluster_with_its_tokens() {
     let local = Local::new("restore-s3", 1, 2).await;
     Box::pin(restore_a_chain(&local, Some(S3::start(local.dir.path()).await))).await;
+}
+
+#[tokio::test]
+async fn a_standby_of_a_cluster_file_comes_up_again_and_is_promoted() {
+    let local = Local::new("local-standby", 1, 1).await;
+    let to = format!("{}/to", local.dir.path().display());
+    let node = Http::at(local.ports[1]);
+    let server = format!("--server=127.0.0.1:{}", local.ports[1]);
+    local.run(&["up", "--detach", "--wait"]).await.exits(0);
+    node.put("/kv/k", "v").await.is(200);
+    local.run(&["backup", "schedule", &to, "--every=1s", "--now", &server]).await.exits(0);
+    local.down().await;
+    fs::remove_dir_all(local.dir.path().join("data")).unwrap();
+
+    let mut follower = spawn_quoring(local.dir.path(), &["restore", &to, "--follow"]);
+    eventually("the standby follows", HEAL, async || {
+        let status = node.get("/cluster/standby").attempt().await.map_err(|it| format!("{it:?}"))?.text();
+        if status.contains("\"following\"") { Ok(()) } else { Err(status) }
+    })
+    .await;
+    follower.kill().await.unwrap();
+    local.down().await;
+    assert!(local.run(&["up", "--detach", "--wait"]).await.exits(0).stdout.contains("is a standby"));
+    local.run(&["restore", &to, "--promote", "--yes"]).await.exits(0);
+    node.get("/kv/k").await.says("v");
 }
 
 /// The backups go to `s3`, or else to a directory.

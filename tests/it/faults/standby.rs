@@ -10,9 +10,12 @@ use serde_json::{Value, json};
 use tokio::process::Child;
 
 use super::schedules::{folder, run, until};
-use crate::harness::{
-    Cluster, HEAL, Load, Node, Spec, decided, eventually, findings::until_gone, finish, merge_down_to,
-    spawn_quoring, until_named,
+use crate::{
+    cli::terminal::Terminal,
+    harness::{
+        Cluster, HEAL, Load, Node, Spec, decided, eventually, findings::until_gone, finish, merge_down_to,
+        spawn_quoring, until_named,
+    },
 };
 
 /// A source with a continuous schedule, and a cluster that awaits a restore. They share only `dir`.
@@ -24,6 +27,10 @@ pub(super) struct Sites {
 
 impl Sites {
     pub(super) async fn start(name: &str, nodes: usize) -> Self {
+        Self::with_interval(name, nodes, "1s").await
+    }
+
+    async fn with_interval(name: &str, nodes: usize, every: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("key"), "k".repeat(32)).unwrap();
         let source = Cluster::start(name, Spec { nodes, shards: 3, ..Spec::both_roles() }).await;
@@ -31,7 +38,7 @@ impl Sites {
         let standby = Cluster::beside(&format!("{name}-standby"), spec);
         standby.nodes.iter().for_each(Node::start);
         let sites = Self { source, standby, dir };
-        run(&sites.source, &format!("backup schedule {} --every 1s --now", sites.from())).await.exits(0);
+        run(&sites.source, &format!("backup schedule {} --every {every} --now", sites.from())).await.exits(0);
         eventually("it has shards", HEAL, async || {
             sites.standby.check_healthy(&sites.standby.status().await?)
         })
@@ -203,7 +210,15 @@ async fn a_time_between_ordinary_backups_is_restored_and_no_gap_is_passed_over()
     run(source, "backup schedule --bytes-per-second 0B").await.exits(0);
     until_gone(&source.nodes[0], "BackupGap").await;
     sites.next_backup().await;
-    run(source, &format!("backup verify {} --at now", sites.from())).await.exits(0);
+    let verify = format!("backup verify {} --at now", sites.from());
+    run(source, &verify).await.exits(0);
+
+    // No later delta shows that the last ones are lost.
+    sites.next_backup().await;
+    source.kill_all();
+    deltas(sites.dir.path()).iter().for_each(|delta| fs::remove_file(delta).unwrap());
+    let warning = run(&sites.standby, &verify).await.exits(0).stderr;
+    assert!(warning.contains("older than that time"), "{warning}");
 }
 
 #[tokio::test]
@@ -239,24 +254,41 @@ async fn a_damaged_delta_stops_the_standby_until_an_ordinary_backup_follows() {
 #[tokio::test]
 async fn a_new_key_is_followed_and_a_source_from_an_older_snapshot_is_not() {
     let sites = Sites::start("standby-fork", 1).await;
-    let Sites { source, standby, .. } = &sites;
-    let _follower = sites.follow();
+    let source = &sites.source;
+    let follower = sites.follow();
     sites.until_reached(&sites.next_backup().await).await;
     fs::write(sites.dir.path().join("key.new"), "n".repeat(32)).unwrap();
     fs::rename(sites.dir.path().join("key.new"), sites.dir.path().join("key")).unwrap();
     sites.until_reached(&sites.next_backup().await).await;
     run(source, &format!("backup verify {} --at now", sites.from())).await.exits(0);
 
+    boot_from_a_snapshot(&sites, follower, false).await;
+}
+
+#[tokio::test]
+async fn a_damaged_delta_does_not_hide_a_source_from_an_older_snapshot() {
+    let sites = Sites::start("standby-hidden-fork", 1).await;
+    boot_from_a_snapshot(&sites, sites.follow(), true).await;
+}
+
+/// Checks that the standby keeps a write which the source loses.
+async fn boot_from_a_snapshot(sites: &Sites, mut follower: Child, damages_a_delta: bool) {
+    let Sites { source, standby, .. } = sites;
     let node = &source.nodes[0];
     let snapshot = sites.dir.path().join("snapshot");
     let copy = |from: &Path, to: &Path| {
         assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success())
     };
+    sites.next_backup().await;
     node.kill();
     copy(&node.dir, &snapshot);
     source.restart_all().await;
     sites.put("order", "x").await;
     sites.until_reached(&sites.next_backup().await).await;
+    if damages_a_delta {
+        follower.kill().await.unwrap();
+        sites.damage_a_delta().await;
+    }
     node.kill();
     fs::remove_dir_all(&node.dir).unwrap();
     copy(&snapshot, &node.dir);
@@ -266,4 +298,62 @@ async fn a_new_key_is_followed_and_a_source_from_an_older_snapshot_is_not() {
     run(standby, &promote).await.fails(1, &["another history"]);
     run(standby, &format!("{promote} --yes")).await.exits(0);
     standby.any().get("/kv/order").await.says("x");
+}
+
+#[tokio::test]
+async fn a_refused_promotion_leaves_the_standby_whole() {
+    let sites = Sites::start("standby-refusal", 1).await;
+    let Sites { source, standby, .. } = &sites;
+    sites.put("k", "x").await;
+    let mut follower = sites.follow();
+    sites.until_reached(&sites.next_backup().await).await;
+    follower.kill().await.unwrap();
+    run(standby, "backup schedule --resume").await.fails(1, &["standby"]);
+
+    // A comparison with the newer backup would need the standby's own one.
+    run(source, "backup schedule --now").await.exits(0);
+    source.kill_all();
+    deltas(sites.dir.path()).iter().for_each(|delta| fs::remove_file(delta).unwrap());
+    let promote = format!("restore {} --promote", sites.from());
+    run(standby, &promote).await.fails(1, &["anew", "--yes"]);
+    fs::remove_dir_all(sites.dir.path().join("to")).unwrap();
+    run(standby, &format!("{promote} --yes")).await.exits(0);
+    standby.any().get("/kv/k").await.says("x");
+}
+
+#[tokio::test]
+async fn a_promotion_asks_if_the_destination_goes_away_while_it_watches_the_source() {
+    let sites = Sites::with_interval("standby-blind", 1, "50s").await;
+    let _follower = sites.follow();
+    sites
+        .until_reached(
+            &until(&sites.source, "it is good", |it| !it["last_good"].is_null()).await["last_good"],
+        )
+        .await;
+    let server = format!("127.0.0.1:{}", sites.standby.any().port);
+    let mut terminal = Terminal::start(&server, &format!("restore {} --promote", sites.from()));
+    terminal.until("waiting up to").await;
+    fs::rename(sites.dir.path().join("to"), sites.dir.path().join("away")).unwrap();
+    terminal.until("[y/N]").await;
+    terminal.press("\r").await;
+    assert_eq!(terminal.ends().await.0, Some(1));
+    sites.standby.any().get("/kv/k").await.is(503);
+}
+
+#[tokio::test]
+async fn a_promotion_asks_beside_another_promoted_standby() {
+    let sites = Sites::start("standby-second", 1).await;
+    let other =
+        Cluster::beside("standby-other", Spec { nodes: 1, args: &["--restore"], ..Spec::both_roles() });
+    other.nodes.iter().for_each(Node::start);
+    eventually("it has shards", HEAL, async || other.check_healthy(&other.status().await?)).await;
+    let promote = format!("restore {} --promote", sites.from());
+    run(&other, &format!("{promote} --yes")).await.exits(0);
+    run(&other, "backup schedule --resume --now").await.exits(0);
+    let newest = sites.next_backup().await;
+    let source = newest["to"].as_str().unwrap().split("deltas-").last().unwrap()[..8].to_owned();
+    sites.source.kill_all();
+    run(&other, "backup schedule --now").await.exits(0);
+    let refusal = run(&sites.standby, &format!("{promote} --of-cluster {source}")).await.exits(1).stderr;
+    assert!(refusal.contains("another promoted standby"), "{refusal}");
 }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::{report::status, runs::survey_of};
 use crate::{
     cluster::{replica::CoordinatorReplica, rpc::backup::ChangeSchedule},
-    node::coordinator::{backups, group::propose, state::Coordinator},
+    node::coordinator::{backups, group::propose, standby, state::Coordinator},
     runtime::backup,
 };
 
@@ -42,6 +42,9 @@ pub(in crate::node::coordinator) async fn set(
     group.read_barrier(deadline).await?;
     let (policy, mut unchecked) = (next_policy(coordinator, &change), Vec::new());
     if let Some(policy) = &policy {
+        if standby::status(coordinator).is_some() {
+            return Err(Error::Refused("a standby takes no backups; promote it first".into()));
+        }
         // The remedy of a failure, `--now`, repeats the schedule. It must not adopt an empty mount point.
         let present = coordinator.shared.state().backup_schedule().filter(|it| it.since.is_some());
         let needs_mark = present.is_some_and(|it| it.policy.to == policy.to)

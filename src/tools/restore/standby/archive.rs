@@ -59,11 +59,15 @@ fn point_of(backup: &Backup) -> Point {
     }
 }
 
+async fn verified(mut backup: Backup) -> Result<Backup, Error> {
+    let read = Box::pin(backup.verify_at(Pace::default(), |_, _| ())).await;
+    read.map_err(|error| Error::Invalid(format!("{}: {error}", backup.chain()[0].0)))?;
+    Ok(backup)
+}
+
 impl Verified {
-    pub(super) async fn ordinary(mut backup: Backup) -> Result<Self, Error> {
-        let verified = Box::pin(backup.verify_at(Pace::default(), |_, _| ())).await;
-        verified.map_err(|error| Error::Invalid(format!("{}: {error}", backup.chain()[0].0)))?;
-        Ok(Self::Ordinary(backup))
+    pub(super) async fn ordinary(backup: Backup) -> Result<Self, Error> {
+        verified(backup).await.map(Self::Ordinary)
     }
 
     pub(super) fn point(&self) -> Point {
@@ -173,9 +177,13 @@ impl Archive {
         Ok(())
     }
 
-    pub(super) async fn newest_time(&mut self) -> Result<Option<Timestamp>, Error> {
-        let of_ordinary = self.names().await?.into_iter().max().map(|name| name.begun);
-        Ok(self.deltas().await?.newest().await?.map(|name| name.at).max(of_ordinary))
+    /// Fails without an ordinary backup of the source, as an empty mount point has none.
+    pub(super) async fn newest_time(&mut self) -> Result<Timestamp, Error> {
+        let of_deltas = self.deltas().await?.newest().await?.map(|name| name.at);
+        let newest = self.names().await?.into_iter().max();
+        let newest =
+            newest.ok_or_else(|| Error::Invalid(format!("{} has no backup of the source", self.from)))?;
+        Ok(newest.begun.max(of_deltas.unwrap_or_default()))
     }
 
     async fn ordinary_up_to(&mut self, at: Timestamp) -> Result<Option<Backup>, Error> {
@@ -233,23 +241,15 @@ impl Archive {
         let deltas = self.deltas().await?;
         let key = self.key.as_ref();
         let origin = Origin::from(reached);
-        let fork = |name: DeltaName| {
-            Next::Fork(format!(
-                "{name} begins another history, so the source was copied or booted from an older snapshot; \
-                 to go on regardless, move that file away"
-            ))
-        };
+        let fork = |name| Next::Fork(forked(name));
         let mut next = Box::pin(deltas.next(origin, key)).await?;
         if next.is_none() && searches {
             match Box::pin(deltas.beyond(origin, key)).await? {
                 Some(Beyond::Follows(name)) => next = Some(name),
                 Some(Beyond::Fork(name)) => return Ok(fork(name)),
                 Some(Beyond::Gap(name)) => {
-                    let ends = [reached.at, name.at].map(rfc3339);
-                    return Ok(Next::Gap(format!(
-                        "the backups have a gap between {} and {}",
-                        ends[0], ends[1]
-                    )));
+                    let last = rfc3339(reached.at);
+                    return Ok(Next::Gap(format!("the backups have a gap between {last} and {name}")));
                 }
                 None => {}
             }
@@ -262,11 +262,26 @@ impl Archive {
         delta.verify().await.map(|()| Next::Delta(Verified::Delta(delta)))
     }
 
-    /// Returns the hash of a cluster whose first backup in the destination is later than this time.
-    pub(super) async fn newcomer(&mut self, at: Timestamp) -> Result<Option<u32>, Error> {
-        let all = in_time(self.destination().await?.backups()).await?;
-        let earlier: BTreeSet<_> = all.iter().filter(|it| it.begun <= at).map(|it| it.cluster).collect();
-        Ok(all.iter().map(|it| it.cluster).find(|it| !earlier.contains(it) && Some(*it) != self.cluster))
+    /// Says which later delta begins another history, if one does.
+    pub(super) async fn fork_after(&mut self, reached: &Point) -> Result<Option<String>, Error> {
+        let deltas = self.deltas().await?;
+        Ok(Box::pin(deltas.fork_after(Origin::from(reached), self.key.as_ref())).await?.map(forked))
+    }
+
+    /// Returns the hash of another cluster that has written to the destination after this time.
+    pub(super) async fn other_writer(&mut self, at: Timestamp) -> Result<Option<u32>, Error> {
+        let destination = self.destination().await?;
+        let all = in_time(destination.backups()).await?;
+        let mut others: BTreeSet<_> = all.iter().map(|name| name.cluster).collect();
+        others.retain(|other| Some(*other) != self.cluster);
+        for other in others {
+            if all.iter().any(|name| name.cluster == other && name.begun > at)
+                || in_time(Deltas::of(&destination, other).newest()).await?.is_some_and(|name| name.at > at)
+            {
+                return Ok(Some(other));
+            }
+        }
+        Ok(None)
     }
 
     /// Opens the very backup that a standby has recorded.
@@ -291,6 +306,11 @@ impl Archive {
         backup.filter(|backup| backup.fingerprint() == point.fingerprint).ok_or_else(|| replaced(point))
     }
 
+    /// Works as [`Self::at`], and checks every byte.
+    pub(super) async fn verified_at(&mut self, point: &Point) -> Result<Backup, Error> {
+        verified(self.at(point).await?).await
+    }
+
     /// Returns the newest backup up to a time that no gap separates from its ordinary backup.
     pub(super) async fn up_to(&mut self, at: Timestamp) -> Result<Option<Backup>, Error> {
         let Some(base) = self.ordinary_up_to(at).await? else { return Ok(None) };
@@ -298,6 +318,13 @@ impl Archive {
         let route = Box::pin(deltas.route(Origin::from(&base), at, self.key.as_ref())).await?;
         Box::pin(deltas::fold(base, &deltas, &route.names, self.key.as_ref())).await.map(Some)
     }
+}
+
+fn forked(name: DeltaName) -> String {
+    format!(
+        "{name} begins another history, so the source was copied or booted from an older snapshot; to go on \
+         regardless, move that file away"
+    )
 }
 
 fn replaced(point: &Point) -> Error {

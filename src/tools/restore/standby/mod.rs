@@ -7,7 +7,8 @@
 //! 2. After a gap, it compares a newer ordinary backup with the standby's, and writes the differences.
 //! 3. At the beginning, or if it cannot read what those need, it clears the shards and loads a backup.
 //!
-//! It verifies each backup before the standby records it as its target.
+//! It verifies all that a way needs before the standby records its target. Until then, the standby is whole,
+//! and can be promoted without the destination.
 
 mod archive;
 mod transfer;
@@ -15,7 +16,7 @@ mod transfer;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use quoring_api::command::Timestamp;
-use quoring_core::coordinator::standby::{Order, Standby, Step};
+use quoring_core::coordinator::standby::{Order, Point, Standby, Step};
 use tokio::time::Instant;
 
 pub use self::transfer::Link;
@@ -27,7 +28,7 @@ use super::pipeline::Error;
 use crate::{
     cluster::rpc::deltas::StandbyUpload,
     runtime::{
-        backup::{self, Location},
+        backup::{self, Backup, Location},
         clock::Clock,
     },
 };
@@ -59,7 +60,7 @@ pub enum Turn {
 }
 
 /// Returns the data that a standby would have at a time, for tests to compare it with.
-pub async fn backup_at(from: Location, at: Timestamp) -> Result<Option<backup::Backup>, backup::Error> {
+pub async fn backup_at(from: Location, at: Timestamp) -> Result<Option<Backup>, backup::Error> {
     Archive::new(from, None, None).up_to(at).await
 }
 
@@ -73,7 +74,9 @@ pub struct Follower {
     state: Option<Standby>,
     /// The last backup that was verified, so that it need not be read for that again.
     verified: Option<Verified>,
-    /// Since when the target has been unreadable, and how long that may last.
+    /// The standby's own backup, if it was read for the comparison that is due.
+    own: Option<Backup>,
+    /// Since when the target, or the standby's own backup, has been unreadable, and how long that may last.
     unreadable_since: Option<Instant>,
     patience: Duration,
     searched_at: Option<Instant>,
@@ -97,6 +100,7 @@ impl Follower {
             tell: |_| (),
             state: None,
             verified: None,
+            own: None,
             unreadable_since: None,
             patience: TARGET_PATIENCE,
             searched_at: None,
@@ -187,13 +191,13 @@ impl Follower {
     }
 
     /// Returns when the source has last begun or written a backup.
-    pub(crate) async fn last_sign_of_source(&mut self) -> Result<Option<Timestamp>, backup::Error> {
+    pub(crate) async fn last_sign_of_source(&mut self) -> Result<Timestamp, backup::Error> {
         self.archive.newest_time().await
     }
 
-    /// Returns the hash of a cluster that has begun to write to the destination after this time.
-    pub(crate) async fn newcomer(&mut self, at: Timestamp) -> Option<u32> {
-        self.archive.newcomer(at).await.ok()?
+    /// Returns the hash of another cluster that has written to the destination after this time.
+    pub(crate) async fn other_writer(&mut self, at: Timestamp) -> Result<Option<u32>, backup::Error> {
+        self.archive.other_writer(at).await
     }
 
     /// Begins to load the newest ordinary backup into cleared shards.
@@ -238,16 +242,43 @@ impl Follower {
         if !searches {
             return Ok(obstacle.or_else(|| self.obstacle.clone()).map_or(Turn::Waiting, Turn::Blocked));
         }
+        // An outage of the destination says nothing about a backup.
+        let since = self.unreadable_since.take();
         self.archive.check(state).await?;
+        self.unreadable_since = since;
         let is_fresh = state.is_continuous() && self.clock.now().0 < reached.at.0 + DELTA_AWAITED_MS;
         if (is_thorough || obstacle.is_some() || !is_fresh)
             && let Some(backup) = self.archive.ordinary_after(reached).await?
         {
-            (self.tell)(&format!("comparing the standby with the backup {}", backup.chain()[0].0));
-            return self.aim(state, Verified::ordinary(backup).await?, false).await;
+            return Box::pin(self.leap(state, reached, backup)).await;
         }
         self.obstacle.clone_from(&obstacle);
         Ok(obstacle.map_or(Turn::Waiting, Turn::Blocked))
+    }
+
+    /// Aims at a newer ordinary backup, to which no delta leads.
+    async fn leap(&mut self, state: &Standby, reached: &Point, backup: Backup) -> Result<Turn, Error> {
+        if let Some(why) = self.archive.fork_after(reached).await? {
+            return Ok(Turn::Blocked(self.obstacle.insert(why).clone()));
+        }
+        let place = backup.chain()[0].0.to_string();
+        let own = Box::pin(self.archive.verified_at(reached)).await;
+        match &own {
+            Ok(_) => (self.tell)(&format!("comparing the standby with the backup {place}")),
+            Err(error)
+                if self.unreadable_since.get_or_insert_with(Instant::now).elapsed() < self.patience =>
+            {
+                let why =
+                    format!("{error}; without that, --follow must load the standby anew to reach {place}");
+                return Ok(Turn::Blocked(self.obstacle.insert(why).clone()));
+            }
+            Err(error) => {
+                (self.tell)(&format!("the standby is loaded anew, because it cannot go on: {error}"))
+            }
+        }
+        let turn = self.aim(state, Verified::ordinary(backup).await?, own.is_err()).await;
+        self.own = own.ok();
+        turn
     }
 
     /// Brings the shards to the recorded target, or gives that target up if it is lost.
@@ -290,12 +321,17 @@ impl Follower {
             Some(verified) => verified,
             None => self.archive.reopen(target).await?,
         };
+        let own = self.own.take();
         let round = Round { link: self.link.clone(), number: state.round };
         match (verified, &state.reached) {
             (Verified::Delta(delta), _) => round.apply(delta).await,
             (Verified::Ordinary(backup), None) => round.load(backup, state.loaded, self.tell).await,
             (Verified::Ordinary(backup), Some(reached)) => {
-                round.compare(self.archive.at(reached).await?, backup).await
+                let own = match own.filter(|own| own.fingerprint() == reached.fingerprint) {
+                    Some(own) => own,
+                    None => self.archive.at(reached).await?,
+                };
+                round.compare(own, backup).await
             }
         }
     }
