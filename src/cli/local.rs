@@ -7,6 +7,7 @@ use std::{
 };
 
 use clap::Args;
+use quoring_api::bodies::standby::StandbyState;
 use quoring_core::config::Config;
 
 use super::{
@@ -114,13 +115,15 @@ async fn up(launcher: &Launcher, options: UpOptions, in_background: bool) -> Res
         let started = launcher.start(options, &mut shutdown, &report).await?;
         Some(started.ok_or_else(|| Failure::Failed("stopped before every node was up".to_owned()))?)
     };
+    let is_standby = launcher.is_restoring()
+        && launcher.standby().await.is_some_and(|it| it.state != StandbyState::Promoted);
     if launcher.is_restoring()
         && let Some(started) = &started
     {
         if started.ready() {
             // The restore has ended without removing its mark.
             launcher.end_restore()?;
-        } else if options.wait && launcher.standby().await.is_none() {
+        } else if options.wait && !is_standby {
             return Err(Failure::Failed(
                 "the restore is not complete: repeat your quoring restore command".into(),
             ));
@@ -130,7 +133,9 @@ async fn up(launcher: &Launcher, options: UpOptions, in_background: bool) -> Res
         launcher.wait_for_leaders().await?;
         report("every shard has a leader");
     }
-    if !in_background {
+    if is_standby {
+        report("The cluster is a standby: run quoring restore with --follow, or with --promote to open it.");
+    } else if !in_background {
         report(&show::urls(launcher.config(), options.wait || started.as_ref().is_some_and(Started::ready)));
     }
     let Some(started) = started.filter(|_| !options.detach) else { return Ok(()) };

@@ -262,10 +262,17 @@ impl Archive {
         delta.verify().await.map(|()| Next::Delta(Verified::Delta(delta)))
     }
 
-    /// Says which later delta begins another history, if one does.
-    pub(super) async fn fork_after(&mut self, reached: &Point) -> Result<Option<String>, Error> {
+    /// Says which delta between two backups begins another history, or may do so.
+    pub(super) async fn fork_between(&mut self, old: &Point, new: &Backup) -> Result<Option<String>, Error> {
         let deltas = self.deltas().await?;
-        Ok(Box::pin(deltas.fork_after(Origin::from(reached), self.key.as_ref())).await?.map(forked))
+        match Box::pin(deltas.fork_after(Origin::from(old), new.manifest().head.at, self.key.as_ref())).await
+        {
+            Err(Error::Invalid(why)) => Ok(Some(format!(
+                "{why}; it may begin another history, so move it away only if the source was neither copied nor \
+                 booted from an older snapshot"
+            ))),
+            found => Ok(found?.map(forked)),
+        }
     }
 
     /// Returns the hash of another cluster that has written to the destination after this time.

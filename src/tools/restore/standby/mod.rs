@@ -240,7 +240,7 @@ impl Follower {
             Err(error) => Some(error.to_string()),
         };
         if !searches {
-            return Ok(obstacle.or_else(|| self.obstacle.clone()).map_or(Turn::Waiting, Turn::Blocked));
+            return Ok(self.obstacle.clone().or(obstacle).map_or(Turn::Waiting, Turn::Blocked));
         }
         // An outage of the destination says nothing about a backup.
         let since = self.unreadable_since.take();
@@ -258,7 +258,7 @@ impl Follower {
 
     /// Aims at a newer ordinary backup, to which no delta leads.
     async fn leap(&mut self, state: &Standby, reached: &Point, backup: Backup) -> Result<Turn, Error> {
-        if let Some(why) = self.archive.fork_after(reached).await? {
+        if let Some(why) = self.archive.fork_between(reached, &backup).await? {
             return Ok(Turn::Blocked(self.obstacle.insert(why).clone()));
         }
         let place = backup.chain()[0].0.to_string();

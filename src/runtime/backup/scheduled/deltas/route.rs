@@ -158,6 +158,10 @@ impl Deltas {
             None => self.open(name, key).await.map(|delta| delta.summary.follows.clone()).unwrap_or_default(),
             Some(_) => Vec::new(),
         };
+        self.follows_an_earlier_one(name, &follows).await
+    }
+
+    async fn follows_an_earlier_one(&self, name: DeltaName, follows: &[PinId]) -> Result<bool, Error> {
         if follows.is_empty() {
             return Ok(false);
         }
@@ -171,17 +175,22 @@ impl Deltas {
         Ok(false)
     }
 
-    /// Returns the first delta of another history that has begun after a backup, even behind a gap.
+    /// Returns the first delta of another history that has begun between a backup and about a later time,
+    /// even behind a gap. It fails if it cannot read a delta that may be such a one.
     pub(crate) async fn fork_after(
         &self,
         from: Origin,
+        until: Timestamp,
         key: Option<&Key>,
     ) -> Result<Option<DeltaName>, Error> {
         let near = self.around(from.at).await?;
         let Some(first) = near.0[near.1..].iter().map(DeltaName::folder).min() else { return Ok(None) };
+        let may_begin = |name: &&DeltaName| {
+            name.base.is_none() && name.at > from.at && name.at.0 <= until.0 + LEADER_CLOCKS_MS
+        };
         for folder in self.folders().await?.into_iter().filter(|folder| *folder >= first) {
-            for &name in self.list(folder).await?.iter().filter(|name| name.at > from.at) {
-                if self.is_fork(name, key).await? {
+            for &name in self.list(folder).await?.iter().filter(may_begin) {
+                if self.follows_an_earlier_one(name, &self.open(name, key).await?.summary.follows).await? {
                     return Ok(Some(name));
                 }
             }

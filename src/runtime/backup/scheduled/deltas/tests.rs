@@ -196,13 +196,15 @@ async fn a_stray_file_hides_nothing_and_a_copy_of_the_cluster_is_no_gap() {
     let name = DeltaName { base: None, ..place.write(3, 31, &[10], none).await };
     fs::rename(place.path(DeltaName { base: Some(PinId(10)), ..name }), place.path(name)).unwrap();
     assert_eq!(place.deltas.beyond(second.into(), key).await, Ok(Some(Beyond::Fork(name))));
-    assert_eq!(place.deltas.fork_after((&backup).into(), key).await, Ok(Some(name)));
-    assert_eq!(place.deltas.fork_after(name.into(), key).await, Ok(None));
+    assert_eq!(place.deltas.fork_after((&backup).into(), time(3), key).await, Ok(Some(name)));
+    assert_eq!(place.deltas.fork_after(name.into(), time(9), key).await, Ok(None));
     let beside = place.write(3, 30, &[20], none).await;
     let after = place.write(4, 41, &[31], none).await;
     place.deltas.list(0).await.unwrap();
     assert_eq!(place.deltas.fork_beside(beside, key).await, Ok(Some(name)));
     assert_eq!(place.deltas.fork_beside(after, key).await, Ok(None));
+    fs::write(place.path(name), "").unwrap();
+    place.deltas.fork_after((&backup).into(), time(3), key).await.unwrap_err();
 }
 
 #[tokio::test]
