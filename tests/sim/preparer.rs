@@ -16,6 +16,10 @@ const MAX_SHARDS: usize = 8;
 
 pub(crate) fn step(world: &World, rng: &mut StdRng) {
     let Some(map) = world.now.is_multiple_of(STEP_INTERVAL_MS).then(|| world.map()).flatten() else { return };
+    // The only node that is up may be a restarted coordinator, which has replayed only the start of its log.
+    if map.shards.is_empty() {
+        return;
+    }
     let (arc, shard) = map.arcs().nth(rng.random_range(0..map.shards.len())).unwrap();
     let (group, middle) = (shard.group, arc.middle());
     let Some((place, _)) = world.leader(group) else { return };

@@ -75,6 +75,7 @@ const ONCE_FAILED: &[(PlanName, u64, &str)] = &[
         3_471_197_858,
         "the coordinators' leader took itself for cut off, though it heard all that kept the data",
     ),
+    (PlanName::PreparedSplits, 3_476_059_162, "the simulation drew a shard from a map that had none yet"),
     (
         PlanName::Recoveries,
         2_736_956_379,
