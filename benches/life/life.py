@@ -5,6 +5,7 @@ It prints what each job costs, and what a bystander notices. It needs five times
 
 import argparse
 import contextlib
+import datetime
 import json
 import random
 import tempfile
@@ -20,6 +21,8 @@ FIRST_SHARDS = 3
 DEFAULT_SPLIT_BYTES = 2 << 30
 # The stored size of a cell without its value, roughly.
 CELL_BYTES = 30
+# The time for changing a thousandth of the keys between two scheduled backups.
+PAUSE_SECONDS = 15
 STAGES = ["reboot", "backup", "replace", "delete", "restore"]
 
 
@@ -121,10 +124,15 @@ class Life:
         self.nodes.command("backup", "schedule", str(scheduled), "--every=24h", "--bytes-per-second=16GiB")
         wait("the base", lambda: list(scheduled.glob("*/verified")))
         wait("the end of its job", lambda: not self.nodes.get("/backups/schedule").get("running", True))
+        # The first job after a change of the schedule also reads its bases, so the second one is measured.
+        self.nodes.command("backup", "schedule", "--every=1m", "--bytes-per-second=0B", "--now")
+        wait("a pause", lambda: self.seconds_to_next_backup() > PAUSE_SECONDS)
         self.loader.load(self.nodes.ports, random.Random(1).sample(range(self.keys), self.keys // 1000))
         base_bytes = stored_bytes(scheduled)
+        done = len(list(scheduled.glob("*/verified")))
+        time.sleep(self.seconds_to_next_backup())
         with self.job("scheduled increment"):
-            self.nodes.command("backup", "schedule", "--bytes-per-second=0B", "--now")
+            wait("the increment", lambda: len(list(scheduled.glob("*/verified"))) > done)
         self.nodes.command("backup", "schedule", "--off")
         full, increment = self.costs["full backup"], self.costs["scheduled increment"]
         # Reads of the destination cannot be told from reads of the store, so all of them count.
@@ -139,6 +147,10 @@ class Life:
         self.check([lost])
         read_bytes = self.costs["undo of one key"].read_by_commands
         self.figures["bytes read by an undo, over the backup's size"] = read_bytes / base_bytes
+
+    def seconds_to_next_backup(self) -> float:
+        due = self.nodes.get("/backups/schedule").get("next")
+        return max(0, datetime.datetime.fromisoformat(due).timestamp() - time.time()) if due else 0
 
     def replace(self) -> None:
         old, new = self.nodes.ports[2], free_port()
