@@ -3,7 +3,7 @@
 #   docker run -p 127.0.0.1:8080:8080 -v quoring:/data quoring
 # deploy/image also builds it where no image can be pulled.
 
-ARG BUILDER=rust:1.95.0-bookworm
+ARG BUILDER=rust:1.100.1-bookworm
 FROM ${BUILDER} AS build
 RUN apt-get update \
     && apt-get install -y --no-install-recommends libclang-dev \

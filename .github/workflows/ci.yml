@@ -14,7 +14,7 @@ jobs:
     timeout-minutes: 90
     container:
       # The image pins the compiler, so that a newer clippy cannot fail an unchanged commit.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # The tests make network namespaces, and need a first process that reaps detached nodes.
       options: --privileged --init
     steps:

@@ -18,7 +18,7 @@ jobs:
         with:
           # The old binaries and the old Rust programs come from the commits of the releases.
           fetch-depth: 0
-      - run: rustup default 1.95.0
+      - run: rustup default 1.100.1
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
@@ -35,7 +35,7 @@ jobs:
       matrix:
         command: [.ci/test deploy test_packages, .ci/install]
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4

@@ -21,7 +21,7 @@ fn two() -> Arc<Net> {
     let running = net.clone();
     tokio::spawn(async move {
         let mut ticks = interval(MS);
-        for now in 0.. {
+        for now in 0..=u64::MAX {
             ticks.tick().await;
             running.advance_to(now);
         }

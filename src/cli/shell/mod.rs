@@ -131,7 +131,8 @@ fn piped(execute: impl Fn(&str) -> Result<Next, Failure>) -> Result<(), Failure>
             Err(Failure::Closed) => return Err(Failure::Closed),
             Err(failure) => {
                 failed += 1;
-                log::report_failure(&failure);
+                // The shell goes on, and has one exit code for all its commands.
+                let _ = log::report_failure(&failure);
             }
         }
     }

@@ -239,7 +239,7 @@ impl Ring<'_> {
                 self.check_majority(shard.group, &vec![workers.map(|worker| worker.store.0).collect()])?;
                 first_key_range(self.map, shard.group)
             }
-            _ => Some(KeyRange::FULL).filter(|_| self.map.shards.is_empty() && self.replicas.is_empty()),
+            _ => (self.map.shards.is_empty() && self.replicas.is_empty()).then_some(KeyRange::FULL),
         };
         let key_range = key_range.ok_or(Error::NoCopy(start))?;
         self.writer.begin_shard(key_range).await?;

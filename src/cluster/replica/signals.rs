@@ -42,9 +42,7 @@ impl SearchTime {
 
     pub(crate) fn take(&self, now: Timestamp) -> bool {
         self.0
-            .fetch_update(SeqCst, SeqCst, |at| {
-                (at <= now.0).then_some(now.0.saturating_add(Self::FALLBACK_MS))
-            })
+            .try_update(SeqCst, SeqCst, |at| (at <= now.0).then_some(now.0.saturating_add(Self::FALLBACK_MS)))
             .is_ok()
     }
 }

@@ -125,7 +125,7 @@ impl AuditLog {
             _ => AUDIT_BUDGET.bytes(),
         };
         let reserve = |queued| (queued < most).then_some(queued + line.len());
-        if self.shared.queued_bytes.fetch_update(Relaxed, Relaxed, reserve).is_err() {
+        if self.shared.queued_bytes.try_update(Relaxed, Relaxed, reserve).is_err() {
             self.shared.report(&io::Error::other("too many lines wait for it"));
             return None;
         }

@@ -75,7 +75,7 @@ impl RunState {
     }
 
     fn take_op(&self) -> bool {
-        self.ops_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
+        self.ops_left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
     }
 }
 

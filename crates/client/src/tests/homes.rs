@@ -32,7 +32,7 @@ async fn elsewhere<T: Send + 'static>(
 ) -> (T, Stopped) {
     let run = move || {
         let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        (runtime.block_on(work), Stopped(Some(runtime).filter(|_| !ends)))
+        (runtime.block_on(work), Stopped((!ends).then_some(runtime)))
     };
     spawn_blocking(run).await.unwrap()
 }

@@ -176,7 +176,7 @@ impl AsyncWrite for &Frames<'_> {
         }
         // The first write of h2 is its settings.
         let mut frame: Vec<u8> = from.iter().flat_map(|slice| slice.iter().copied()).collect();
-        for setting in frame[FRAME_HEADER_BYTES..].chunks_exact_mut(6) {
+        for setting in frame[FRAME_HEADER_BYTES..].as_chunks_mut::<6>().0 {
             if setting.starts_with(&CONCURRENT_STREAMS) {
                 setting[2..].copy_from_slice(&(MAX_HTTP2_STREAMS as u32).to_be_bytes());
             }

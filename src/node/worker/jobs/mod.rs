@@ -28,7 +28,7 @@ pub(super) async fn run(runner: Arc<Runner>) {
     let reaper = leases::Reaper::new();
     let sweeps = lease_sweep::Sweeps::default();
     metrics::counter!(CONSUL_SESSIONS_EXPIRED_TOTAL).increment(0);
-    for look in 0.. {
+    for look in 0..=u64::MAX {
         // The epoch's sender lives as long as the router; a timeout is the ordinary case.
         let _ = timeout(JOB_LOOK_INTERVAL, epochs.changed()).await;
         let shards = runner.look(look);

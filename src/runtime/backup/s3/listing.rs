@@ -27,7 +27,7 @@ fn filter(page: &[u8]) -> Result<Vec<u8>, quick_xml::Error> {
         let start = reader.buffer_position() as usize;
         let is_entry = match reader.read_event()? {
             Event::Eof => return Ok(kept),
-            Event::Start(tag) if matches!(tag.local_name().as_ref(), b"Contents" | b"CommonPrefixes") => {
+            Event::Start(tag) if matches!(tag.local_name().as_ref(), "Contents" | "CommonPrefixes") => {
                 reader.read_to_end(tag.name())?;
                 true
             }

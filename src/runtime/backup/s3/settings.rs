@@ -85,7 +85,7 @@ fn proxies(variable: &dyn Fn(&[&str]) -> Option<String>) -> Result<Matcher, Fail
     // A proxy would read the credentials that these hand out.
     let agents = ["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_METADATA_ENDPOINT"];
     excluded.extend(agents.iter().filter_map(|name| host(&variable(&[name])?)));
-    Ok(Matcher::builder().http(http).https(https).no(excluded.join(",")).build())
+    Ok(Matcher::builder().http(http).https(https).no(excluded.join(",")).build_lossy())
 }
 
 fn roots() -> Result<RootCertStore, Failure> {

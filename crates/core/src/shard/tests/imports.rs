@@ -302,7 +302,7 @@ fn stale_entries_go_in_bounded_steps_and_without_an_event() {
         let rows = (0..MAINTENANCE_MAX_CELLS + 2).map(|row| row.to_string());
         for row in rows.clone() {
             import(&mut ring, "t", &row, Some(start + 5_000));
-            import(&mut ring, "t", &row, Some(start + 10 * JUMP_MS).filter(|_| row.len() != 3));
+            import(&mut ring, "t", &row, (row.len() != 3).then_some(start + 10 * JUMP_MS));
         }
         seal(&mut ring);
         ring.write("0", vec![op("t", Action::Delete { column: LIFE.into() })]);
