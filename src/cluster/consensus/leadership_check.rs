@@ -17,6 +17,10 @@
 //! majority of the joint or of the old voters intersects every majority of the step after. A read shares an
 //! earlier read's check only if the membership is still the same: a check may wait for slow voters for as
 //! long as two steps take.
+//!
+//! A voter has one request at a time, which the reads that arrive meanwhile wait for. Where a round is mostly
+//! waiting, further requests follow as closely as [`Rounds`] allows. Each has only checks that began before
+//! it was sent, so their order does not matter.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,10 +41,11 @@ use quoring_core::quorum::has_quorum;
 use raft_store::Store;
 use tokio::{
     sync::oneshot,
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, sleep, sleep_until, timeout_at},
 };
 
 use super::{
+    rounds::{MAX_ROUNDS_IN_FLIGHT, Rounds},
     types::{LogId, Vote},
     wire::{Malformed, method},
 };
@@ -151,14 +156,40 @@ struct State {
     voters: BTreeMap<NodeId, VoterQueue>,
     /// Voters whose main connection has failed a request, and until when they are not asked there.
     crowded: BTreeMap<NodeId, Instant>,
+    /// The rounds of the voters that have lately answered.
+    rounds: BTreeMap<NodeId, Rounds>,
 }
 
 /// Checks waiting to be sent to one voter.
 #[derive(Default)]
 struct VoterQueue {
     checks: BTreeMap<GroupId, Vec<Arc<LeadershipCheck>>>,
-    /// A task is sending requests to this voter.
-    busy: bool,
+    /// Whether a task is about to send the checks.
+    has_sender: bool,
+    in_flight: usize,
+    /// When the last request was sent.
+    sent: Option<Instant>,
+}
+
+/// When a task may send its request.
+enum Turn {
+    Now,
+    At(Instant),
+}
+
+impl VoterQueue {
+    /// Lets a task send the next request, unless another task will.
+    fn take_turn(&mut self, rounds: Option<&Rounds>) -> Option<Turn> {
+        if self.has_sender || self.in_flight >= MAX_ROUNDS_IN_FLIGHT {
+            return None;
+        }
+        let turn = match self.sent.filter(|_| self.in_flight > 0) {
+            Some(sent) => Turn::At(sent + rounds?.gap()?),
+            None => Turn::Now,
+        };
+        self.has_sender = true;
+        Some(turn)
+    }
 }
 
 /// Counts one waiting read until dropped.
@@ -229,14 +260,15 @@ impl LeadershipChecks {
         state.joinable.insert(lead.group, check.clone());
         for voter in others {
             let voter = NodeId(voter);
-            let queue = state.voters.entry(voter).or_default();
+            let State { voters, rounds, .. } = &mut *state;
+            let queue = voters.entry(voter).or_default();
             let checks = queue.checks.entry(lead.group).or_default();
             // Other voters have completed these checks meanwhile: they must not pile up for a voter that does
             // not respond.
             checks.retain(|check| !check.is_done());
             checks.push(check.clone());
-            if !std::mem::replace(&mut queue.busy, true) {
-                tokio::spawn(ask(self.clone(), voter));
+            if let Some(turn) = queue.take_turn(rounds.get(&voter)) {
+                tokio::spawn(ask(self.clone(), voter, turn));
             }
         }
         drop(state);
@@ -244,7 +276,7 @@ impl LeadershipChecks {
     }
 
     /// Returns the checks to send to a voter now; no more reads join them. `None` if there are none.
-    fn next_request(&self, voter: NodeId) -> Option<Vec<Arc<LeadershipCheck>>> {
+    fn next_request(&self, voter: NodeId, now: Instant) -> Option<Vec<Arc<LeadershipCheck>>> {
         let mut state = self.state.lock();
         let State { joinable, voters, .. } = &mut *state;
         let queue = voters.get_mut(&voter)?;
@@ -257,12 +289,33 @@ impl LeadershipChecks {
             joinable.remove(group);
             false
         });
+        queue.has_sender = false;
         if request.is_empty() {
             // Nothing is kept for a voter that is gone for good.
-            voters.remove(&voter);
+            if queue.in_flight == 0 {
+                voters.remove(&voter);
+            }
             return None;
         }
+        (queue.in_flight, queue.sent) = (queue.in_flight + 1, Some(now));
         Some(request)
+    }
+
+    /// Records the end of a request, with the time of its sending if it was answered. Returns the turn of its
+    /// task for the next request.
+    fn end_request(&self, voter: NodeId, answered: Option<Instant>) -> Option<Turn> {
+        let mut state = self.state.lock();
+        let State { voters, rounds, .. } = &mut *state;
+        if let Some(sent) = answered {
+            let now = Instant::now();
+            if !rounds.contains_key(&voter) {
+                rounds.retain(|_, rounds| !rounds.is_outdated(now));
+            }
+            rounds.entry(voter).or_default().note(now, now - sent);
+        }
+        let queue = voters.get_mut(&voter)?;
+        queue.in_flight -= 1;
+        queue.take_turn(rounds.get(&voter))
     }
 
     /// Returns the connection to ask a voter on, and the timeout there.
@@ -298,11 +351,15 @@ fn superseded() -> Error {
 }
 
 /// Sends requests to one voter as long as checks are waiting for it.
-async fn ask(checks: Arc<LeadershipChecks>, voter: NodeId) {
+async fn ask(checks: Arc<LeadershipChecks>, voter: NodeId, mut turn: Turn) {
     loop {
-        // Lets reads that are ready to run now share the request.
-        tokio::task::yield_now().await;
-        let Some(request) = checks.next_request(voter) else { return };
+        match turn {
+            Turn::At(due) if Instant::now() < due => sleep_until(due).await,
+            // Lets reads that are ready to run now share the request.
+            _ => tokio::task::yield_now().await,
+        }
+        let sent = Instant::now();
+        let Some(request) = checks.next_request(voter, sent) else { return };
         let mut body = BytesMut::with_capacity(request.len() * CHECK_BYTES);
         for check in &request {
             let Leadership { group, vote } = check.lead;
@@ -311,8 +368,10 @@ async fn ask(checks: Arc<LeadershipChecks>, voter: NodeId) {
             body.put_u64_le(vote.leader_id.node_id);
         }
         let (class, timeout) = checks.route(voter);
-        let (peer, deadline) = (Peer::Node(voter), Instant::now() + timeout);
-        match checks.links.call(&peer, class, method::CONFIRM_LEADERS, body.freeze(), deadline).await {
+        let (peer, deadline) = (Peer::Node(voter), sent + timeout);
+        let answer = checks.links.call(&peer, class, method::CONFIRM_LEADERS, body.freeze(), deadline).await;
+        let answered = answer.is_ok().then_some(sent);
+        match answer {
             Ok(answer) if answer.len() == request.len() => {
                 for (check, answer) in request.iter().zip(answer) {
                     if answer == CONFIRMED {
@@ -331,6 +390,8 @@ async fn ask(checks: Arc<LeadershipChecks>, voter: NodeId) {
                 checks.requeue(voter, request);
             }
         }
+        let Some(next) = checks.end_request(voter, answered) else { return };
+        turn = next;
     }
 }
 

@@ -27,6 +27,7 @@ pub mod rebuild;
 mod refill;
 mod replication;
 mod room;
+mod rounds;
 pub(crate) mod snapshot;
 mod staleness;
 #[cfg(test)]

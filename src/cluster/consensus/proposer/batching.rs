@@ -1,12 +1,9 @@
 //! Decides when to propose a group's next entry. There are no clocks or tasks here: callers pass the time.
 //!
-//! A *round* is the time from an entry's proposal to its completion. The shortest recent round, the *floor*,
-//! is what the network and the disks take. The rest of a round is spent in queues, mostly for a processor.
+//! A *round* is the time from an entry's proposal to its completion.
 //!
-//! **Many entries where a round is waiting.** If the floor is much of a round, the next entry follows the
-//! last one after a share of the time in queues. A command thus goes at once while the processors have room,
-//! and more commands share an entry as the queues grow. For example, a floor of 20 ms and rounds of 22 ms
-//! give an entry each millisecond. Raft orders the entries either way, so no rule here bears on safety.
+//! **Many entries where a round is waiting.** They follow each other as closely as [`Rounds`] allows. Raft
+//! orders the entries either way, so no rule here bears on safety.
 //!
 //! **Otherwise one entry at a time.** A second entry in flight splits commands that could have gone together,
 //! and costs every replica another append, sync and apply. It is worth that if many commands are waiting, so
@@ -38,32 +35,15 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Maximum number of entries per group that are proposed and not yet applied. A session has room for as many
-/// appends.
-const MAX_ENTRIES_IN_FLIGHT: usize = 32;
+use crate::cluster::consensus::rounds::{MAX_ROUNDS_IN_FLIGHT, Rounds};
 
-/// The same where a round is mostly processor time.
+/// Maximum number of entries per group that are proposed and not yet applied, where a round is mostly
+/// processor time.
 const BUSY_ENTRIES_IN_FLIGHT: usize = 2;
 
 /// Maximum bytes of commands in flight at which a third or later entry may follow. Large entries fill a link
 /// by themselves, and commands that wait here can still be refused without doubt.
 const MAX_BYTES_IN_FLIGHT: usize = 2 << 20;
-
-/// A shorter floor is the processor time of an entry.
-const LEAST_WAITING: Duration = Duration::from_micros(1_500);
-
-/// The floor is the shortest round of this period and the one before it.
-const FLOOR_PERIOD: Duration = Duration::from_secs(30);
-
-/// A round is mostly processor time if it is longer than this many floors.
-const BUSY_FLOORS: u32 = 4;
-
-/// The gap between two entries, as a percentage of the time in queues. A quarter loses a tenth with slow
-/// syncs, and the whole time gains nothing.
-const GAP_PERCENT: u32 = 50;
-
-/// The shortest gap between two entries.
-const MIN_GAP: Duration = Duration::from_micros(200);
 
 /// From this size on, about a hundred small commands, the fixed cost of an entry is small beside the cost of
 /// its commands.
@@ -97,36 +77,10 @@ pub(super) enum Decision {
 pub(super) struct BatchPolicy {
     in_flight: usize,
     in_flight_bytes: usize,
-    floor: Floor,
+    rounds: Rounds,
     /// When the last entry was proposed.
     proposed: Option<Instant>,
-    /// Moving average of the time from an entry's proposal to its completion.
-    round: Duration,
     linger: Option<Linger>,
-}
-
-/// The shortest recent round.
-#[derive(Debug, Default)]
-struct Floor {
-    /// The shortest rounds of the last period and of the present one.
-    rounds: [Duration; 2],
-    /// When the present period ends.
-    until: Option<Instant>,
-}
-
-impl Floor {
-    fn note(&mut self, now: Instant, round: Duration) {
-        self.rounds = match self.until {
-            Some(until) if now < until => [self.rounds[0], self.rounds[1].min(round)],
-            Some(_) => [self.rounds[1], round],
-            None => [round; 2],
-        };
-        self.until = self.until.filter(|until| now < *until).or(Some(now + FLOOR_PERIOD));
-    }
-
-    fn get(&self) -> Duration {
-        self.rounds[0].min(self.rounds[1])
-    }
 }
 
 #[derive(Debug)]
@@ -140,9 +94,9 @@ impl BatchPolicy {
     /// Decides what to do with `waiting` commands of `waiting_bytes` in total.
     pub(super) fn decide(&self, now: Instant, waiting: usize, waiting_bytes: usize) -> Decision {
         let is_large = waiting_bytes >= LARGE_ENTRY_BYTES;
-        if let Some((gap, last)) = self.gap().zip(self.proposed) {
+        if let Some((gap, last)) = self.rounds.gap().zip(self.proposed) {
             let has_room = self.in_flight < BUSY_ENTRIES_IN_FLIGHT
-                || (self.in_flight < MAX_ENTRIES_IN_FLIGHT && self.in_flight_bytes < MAX_BYTES_IN_FLIGHT);
+                || (self.in_flight < MAX_ROUNDS_IN_FLIGHT && self.in_flight_bytes < MAX_BYTES_IN_FLIGHT);
             return match has_room {
                 false => Decision::Wait,
                 true if is_large || self.in_flight == 0 || now >= last + gap => Decision::Propose,
@@ -160,14 +114,6 @@ impl BatchPolicy {
             }
             _ => Decision::Propose,
         }
-    }
-
-    /// Returns the least time between two entries; `None` if a round is mostly processor time.
-    fn gap(&self) -> Option<Duration> {
-        let floor = self.floor.get();
-        let gap = (self.round.saturating_sub(floor) * GAP_PERCENT / 100).max(MIN_GAP);
-        (floor >= LEAST_WAITING && floor * BUSY_FLOORS >= self.round)
-            .then(|| gap.max(self.round / MAX_ENTRIES_IN_FLIGHT as u32))
     }
 
     /// Returns whether no entry is in flight.
@@ -191,10 +137,8 @@ impl BatchPolicy {
     /// Records that an entry of `commands` commands was applied while `waiting` others wait. An entry that is
     /// refused says nothing about rounds.
     pub(super) fn applied(&mut self, now: Instant, proposed: Instant, commands: usize, waiting: usize) {
-        let round = now.saturating_duration_since(proposed);
-        self.floor.note(now, round);
-        self.round = (self.round * 7 + round) / 8;
-        let length = (self.round * LINGER_ROUNDS).min(LINGER_MAX);
+        self.rounds.note(now, now.saturating_duration_since(proposed));
+        let length = (self.rounds.average() * LINGER_ROUNDS).min(LINGER_MAX);
         let commands = ((commands + waiting) * LINGER_PERCENT).div_ceil(100);
         self.linger = Some(Linger { until: now + length, commands });
     }
@@ -258,7 +202,7 @@ mod tests {
     /// Returns a policy whose floor is 20 ms, after rounds of this length, with one entry in flight.
     fn far_away(round: Duration) -> (BatchPolicy, Instant) {
         let (mut policy, now) = after_rounds(Instant::now(), round, 2, 0);
-        policy.floor.note(now, 20 * MS);
+        policy.rounds.note_floor(now, 20 * MS);
         policy.proposed(now, 1);
         (policy, now)
     }
@@ -278,7 +222,7 @@ mod tests {
             now += MS;
             policy.proposed(now, 1);
         }
-        assert_eq!(policy.in_flight, MAX_ENTRIES_IN_FLIGHT);
+        assert_eq!(policy.in_flight, MAX_ROUNDS_IN_FLIGHT);
     }
 
     #[test]
@@ -287,16 +231,5 @@ mod tests {
         assert_eq!(policy.decide(now, 1, MAX_BYTES_IN_FLIGHT), Decision::Propose);
         policy.proposed(now, MAX_BYTES_IN_FLIGHT);
         assert_eq!(policy.decide(now + 10 * MS, 1, 1), Decision::Wait);
-    }
-
-    #[test]
-    fn the_floor_follows_a_network_that_has_become_slower() {
-        let (mut floor, start) = (Floor::default(), Instant::now());
-        floor.note(start, MS);
-        let floors = [1, 2].map(|periods| {
-            floor.note(start + periods * FLOOR_PERIOD, 20 * MS);
-            floor.get()
-        });
-        assert_eq!(floors, [MS, 20 * MS]);
     }
 }
