@@ -112,6 +112,14 @@ impl Backend {
         self.router().map_or_else(|| self.clone(), |router| Self::new(Link::Router(router.with_birth(birth))))
     }
 
+    /// Returns the backend of a write whose puts expire at this time at the latest.
+    pub(crate) fn with_expiry(&self, expires_at: Timestamp) -> Self {
+        let Some(router) = self.router() else { return self.clone() };
+        let link = Link::Router(router.with_expiry(expires_at));
+        let session = self.session.as_ref().map(|session| Arc::new(session.through(link.clone())));
+        Self { link, session, owner: self.owner }
+    }
+
     /// Returns the backend for work that is not the request's own.
     pub(crate) fn without_session(&self) -> Self {
         Self::new(self.link.clone())
@@ -320,6 +328,10 @@ impl Participants for Backend {
             session.note(&covered);
         }
         Ok((reply, covered))
+    }
+
+    fn leads_shard(&self, shard: GroupId) -> bool {
+        self.leads(shard)
     }
 
     fn transactions(&self) -> &Transactions {

@@ -75,6 +75,10 @@ impl Participants for Router {
         self.0.links.cluster_version() >= Some(quoring_api::format::ClusterVersion::JOURNALS)
     }
 
+    fn leads_shard(&self, shard: GroupId) -> bool {
+        self.leads(shard)
+    }
+
     fn transactions(&self) -> &Transactions {
         &self.0.transactions
     }

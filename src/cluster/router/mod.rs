@@ -13,6 +13,7 @@ mod cluster;
 mod consul;
 pub mod etcd;
 mod etcd_cache;
+mod expiring;
 mod forward;
 pub mod leases;
 mod quotas;

@@ -24,8 +24,8 @@ use quoring_core::{
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    calls::Backoff, forward::RequestKind, replica_selector::ReplicaSelector, shard_ref::ShardRef,
-    state::Router,
+    calls::Backoff, expiring::Expiring, forward::RequestKind, replica_selector::ReplicaSelector,
+    shard_ref::ShardRef, state::Router,
 };
 use crate::{
     cluster::{
@@ -51,6 +51,8 @@ pub enum Target<'a> {
 pub(super) enum ShardRequest {
     /// An encoded command, and whether it is applied once however often it is sent.
     Write(Bytes, bool),
+    /// A command that is encoded anew for each attempt.
+    Expiring(Box<Expiring>),
     /// An encoded step that ends a transaction, and may be repeated. It counts against no quota, because the
     /// requests that have used the quota up may all be waiting for it. The renewal and the end of a Consul
     /// session take this way too.
@@ -74,7 +76,11 @@ impl ShardRequest {
     }
 
     fn is_idempotent(&self) -> bool {
-        !matches!(self, ShardRequest::Write(_, false))
+        match self {
+            ShardRequest::Write(_, is_idempotent) => *is_idempotent,
+            ShardRequest::Expiring(expiring) => expiring.command.idempotency_key.is_some(),
+            ShardRequest::Ending(_) | ShardRequest::Query(..) => true,
+        }
     }
 }
 
@@ -131,12 +137,16 @@ impl Router {
             return Err(Error::Invalid("a command needs at least one write".into()));
         };
         let birth = self.birth(deadline).await?.filter(|_| command.idempotency_key.is_some());
-        let body = encode_command(&command, birth);
         let shard_ref = match &command.writes[..] {
             [_] => ShardRef::Row(&first.row),
             writes => ShardRef::Rows(writes),
         };
-        let request = ShardRequest::Write(body, command.idempotency_key.is_some());
+        let request = match self.1.expires_at {
+            None => ShardRequest::Write(encode_command(&command, birth), command.idempotency_key.is_some()),
+            Some(expires_at) => {
+                ShardRequest::Expiring(Box::new(Expiring { command: command.clone(), birth, expires_at }))
+            }
+        };
         self.attempt(shard_ref, &request, deadline).await?.into_reply()
     }
 
@@ -364,24 +374,14 @@ impl Router {
         deadline: Instant,
     ) -> Result<ShardReply, Error> {
         let is_local = node == self.me();
-        match request {
-            ShardRequest::Write(command, _) | ShardRequest::Ending(command) if is_local => {
-                local::write(self.replica(group, epoch)?, command.clone(), deadline)
-                    .await
-                    .map(|reply| ShardReply::Command(reply, key_range))
-            }
-            ShardRequest::Write(command, _) | ShardRequest::Ending(command) => {
-                let call = encode_write(group, deadline, command);
-                let kind = RequestKind::Write { is_idempotent: request.is_idempotent() };
-                self.call_replica((group, node), kind, call, deadline)
-                    .await
-                    .map(|reply| ShardReply::Command(reply, key_range))
-            }
+        let command = match request {
+            ShardRequest::Write(command, _) | ShardRequest::Ending(command) => command.clone(),
+            ShardRequest::Expiring(expiring) => expiring.encode(self.clock().now()),
             ShardRequest::Query(query, consistency) if is_local => {
                 let query = ShardQuery { consistency: *consistency, key_range, query, confirmation: None };
                 let replica = self.replica_to_read(group, epoch, *consistency)?;
                 let (response, covered) = local::answer(&self.0.host, replica, query, deadline).await?;
-                Ok(ShardReply::Query(response, Some(covered)))
+                return Ok(ShardReply::Query(response, Some(covered)));
             }
             ShardRequest::Query(query, consistency) => {
                 let confirmation = self.0.host.confirmation(group);
@@ -396,9 +396,17 @@ impl Router {
                     Outcome::Unknown => Error::Unavailable(error.to_string()),
                 })?;
                 let (response, covered) = QueryResponse::decode(&reply, sent_at, key_range)?;
-                Ok(ShardReply::Query(response, covered))
+                return Ok(ShardReply::Query(response, covered));
             }
-        }
+        };
+        let reply = if is_local {
+            local::write(self.replica(group, epoch)?, command, deadline).await
+        } else {
+            let call = encode_write(group, deadline, &command);
+            let kind = RequestKind::Write { is_idempotent: request.is_idempotent() };
+            self.call_replica((group, node), kind, call, deadline).await
+        };
+        reply.map(|reply| ShardReply::Command(reply, key_range))
     }
 
     /// Returns this node's replica for a query. In a restored cluster, one that lags may still have only a

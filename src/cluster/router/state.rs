@@ -72,7 +72,15 @@ pub(super) struct RelayRoute {
 
 /// Routes requests; cheap to clone.
 #[derive(Clone)]
-pub struct Router(pub(super) Arc<Inner>, Option<Timestamp>);
+pub struct Router(pub(super) Arc<Inner>, pub(super) Terms);
+
+/// What goes with the writes of one request.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Terms {
+    birth: Option<Timestamp>,
+    /// The time at which the cells that a command puts expire at the latest.
+    pub(super) expires_at: Option<Timestamp>,
+}
 
 pub(super) struct Inner {
     pub(super) host: Arc<Host>,
@@ -132,13 +140,19 @@ impl Router {
             reach: watch::Sender::default(),
             tasks: Tasks::new("router"),
         };
-        Self(Arc::new(inner), None)
+        Self(Arc::new(inner), Terms::default())
     }
 
     /// Returns the router for a request with this birth. It is not for programs.
     #[doc(hidden)]
     pub fn with_birth(&self, birth: Timestamp) -> Self {
-        Self(Arc::clone(&self.0), Some(birth))
+        Self(Arc::clone(&self.0), Terms { birth: Some(birth), ..self.1 })
+    }
+
+    /// Returns the router for a request whose puts expire at this time at the latest. It is not for programs.
+    #[doc(hidden)]
+    pub fn with_expiry(&self, expires_at: Timestamp) -> Self {
+        Self(Arc::clone(&self.0), Terms { expires_at: Some(expires_at), ..self.1 })
     }
 
     /// Returns the birth that goes with the proposals that have an idempotency key.
@@ -147,7 +161,7 @@ impl Router {
     /// leader below [`ClusterVersion::BIRTHS`] refuses a birth, and a later one could apply a write twice
     /// without it.
     pub(super) async fn birth(&self, deadline: Instant) -> Result<Option<Timestamp>, Error> {
-        let Some(birth) = self.1 else { return Ok(None) };
+        let Some(birth) = self.1.birth else { return Ok(None) };
         let version = match self.0.links.cluster_version() {
             Some(version) => version,
             None => Box::pin(self.first_cluster_version(deadline)).await?,

@@ -175,8 +175,8 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
         },
     )?;
     if let Some(expires_at) = expires_at {
-        // Boxed, so that the futures of other writes stay small.
-        ttl_ms = Some(ttl_until(ttl_ms, expires_at, Box::pin(call.time_of_write(&cell.row)).await));
+        ttl_ms = Some(ttl_until(ttl_ms, expires_at, call.backend().clock().now()));
+        call.own_backend = Some(call.backend().with_expiry(expires_at));
     }
     // The body is taken out of the call: from here on only the command holds it.
     let value = Value { bytes: std::mem::take(&mut call.body), content_type, ttl_ms };
@@ -247,7 +247,7 @@ pub(super) async fn write_leased(
         plan.add((row.clone(), op), Role::Operation(item));
     }
     plan.attach(lease, [&table, &row, &column], item, true);
-    let idempotency_key = leases::claim(call, &row, idempotency_key).await?.0;
+    let idempotency_key = leases::claim(call, &row, idempotency_key).await?;
     let written =
         call.transact(Transaction { writes: plan.take_writes(), idempotency_key }.into()).await?.rows.results;
     match plan.judge(written)? {
@@ -275,8 +275,8 @@ pub(super) async fn touch(mut call: Call) -> Result<Response, Problem> {
     let ttl_ms = call.params()?.new_ttl_ms()?;
     let cell = call.take_cell()?;
     match change(&call, &cell, Action::Touch { column: cell.column.clone(), ttl_ms }, ttl_ms).await? {
-        OpResult::Touched(Some(version)) => Ok(offer_slots(&call, response::ok_with_etag(version))),
-        OpResult::Touched(None) => Err(missing(&call, cell).await),
+        (_, OpResult::Touched(Some(version))) => Ok(offer_slots(&call, response::ok_with_etag(version))),
+        (version, OpResult::Touched(None)) => Err(missing(&call, cell, version).await),
         _ => Err(WriteError::UnexpectedReply.into()),
     }
 }
@@ -284,11 +284,12 @@ pub(super) async fn touch(mut call: Call) -> Result<Response, Problem> {
 /// Removes a cell, for `DELETE`.
 pub(crate) async fn delete(mut call: Call) -> Result<Response, Problem> {
     let cell = call.take_cell()?;
-    let result = change(&call, &cell, Action::Delete { column: cell.column.clone() }, None).await?;
+    let (version, result) =
+        change(&call, &cell, Action::Delete { column: cell.column.clone() }, None).await?;
     if has_deleted(result)? {
         Ok(offer_slots(&call, response::text("OK")))
     } else {
-        Err(missing(&call, cell).await)
+        Err(missing(&call, cell, version).await)
     }
 }
 
@@ -298,7 +299,7 @@ async fn change(
     cell: &CellName,
     action: Action,
     ttl_ms: Option<u64>,
-) -> Result<OpResult, Problem> {
+) -> Result<(Version, OpResult), Problem> {
     let headers = &call.parts.headers;
     let conditions = Preconditions::of_write(headers)?;
     let idempotency_key = idempotency_key(
@@ -309,15 +310,15 @@ async fn change(
         |fingerprint| fingerprint.conditions(headers, ttl_ms),
     )?;
     let ops = conditions.guard(cell.table.clone(), cell.column.clone(), action);
-    Ok(write_row(call, Write { row: cell.row.clone(), ops }, in_slot(call, idempotency_key)?).await?.1)
+    write_row(call, Write { row: cell.row.clone(), ops }, in_slot(call, idempotency_key)?).await
 }
 
-/// Returns the problem of a change that found no cell.
-async fn missing(call: &Call, cell: CellName) -> Problem {
+/// Returns the problem of a change that found no cell at this version of its shard.
+async fn missing(call: &Call, cell: CellName, version: Version) -> Problem {
     let is_flat_key = cell.is_flat_key();
     let CellName { table, row, column } = cell;
     let query = Query::Cell { table: table.clone(), row: row.clone(), column };
-    let missing = not_found::missing_part(call, &table, &row, query, Missing::Column).await;
+    let missing = not_found::missing_part(call, (&table, &row, version), query, Missing::Column).await;
     not_found::cell(call, &table, is_flat_key, missing).await
 }
 

@@ -23,6 +23,11 @@ pub(super) fn claim_folder<'r>(call: &Call, rows: impl Iterator<Item = &'r str> 
     call.backend().map().map_or("", |map| batch::common_folder(&map, rows))
 }
 
+/// Returns whether the client has drawn the request's key at random.
+pub(super) fn is_random(call: &Call) -> bool {
+    prefer::has(&call.parts.headers, "random-key", "")
+}
+
 /// Returns the key for the rows of a request to this route, and the claim of its `Idempotency-Key` for its
 /// body, which is dropped. The claim only detects that another request has had the key. A key that the client
 /// has drawn at random therefore needs no claim, and neither does a request without a folder.
@@ -44,8 +49,9 @@ pub(super) fn key_and_claim(
     // The record of a key is a write, and may push out those of other callers.
     let may_write = call.caller.may(|rights| rights.allows(DataRight::Write, None, None));
     let idempotency_key = token("rows")?.filter(|_| may_write);
-    let is_random = prefer::has(&call.parts.headers, "random-key", "");
-    let Some(folder) = folder.filter(|_| may_write && !is_random) else { return Ok((idempotency_key, None)) };
+    let Some(folder) = folder.filter(|_| may_write && !is_random(call)) else {
+        return Ok((idempotency_key, None));
+    };
     let claim = token("anchor")?.map(|anchor| {
         // The session has no interest in the row of the claim.
         let (backend, folder) = (call.gateway.backend.clone(), folder.to_owned());

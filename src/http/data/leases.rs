@@ -9,7 +9,7 @@ use hyper::{
 };
 use quoring_api::{
     bodies::leases::{LeasePage, LeasedCell, NewLease, ShownLease},
-    command::{Action, Command, Condition, IdempotencyKey, Reply, RowOp, Write, WriteResult},
+    command::{Action, Command, Condition, IdempotencyKey, Reply, RowOp, Write},
     error::{Error, Outcome},
     format::ClusterVersion,
     lease::{LEASE_TABLE, LOCKS_TABLE, MAX_LEASE_MEMBERS, MAX_LEASE_TTL_MS, MIN_LEASE_TTL_MS, Member},
@@ -21,6 +21,7 @@ use quoring_core::{
 };
 use tokio::time::Instant;
 
+use super::claims::is_random;
 use crate::{
     cluster::error_text::is_forgotten,
     cluster::router::{
@@ -264,17 +265,18 @@ pub(super) fn key(call: &Call, path: &[&str], parts: &[&[u8]]) -> Result<Option<
 
 /// Claims an idempotency key at the shard of a row, and returns the key for the request's transaction. The
 /// home of that depends on the lease, so it would not notice that the key comes again with another lease, or
-/// none.
-///
-/// Also returns whether an earlier request with the key may have changed the shard. A repeat gets the result
-/// of the first claim, whose version is then behind the shard's counter.
+/// none. A random key needs no claim, but gives the same key for the transaction: its repeat may lack
+/// `Prefer`.
 pub(super) async fn claim(
     call: &Call,
     row: &str,
     key: Option<IdempotencyKey>,
-) -> Result<(Option<IdempotencyKey>, bool), Problem> {
-    let Some(key) = key else { return Ok((None, false)) };
-    let of_transaction = IdempotencyKey { key: !key.key, ..key };
+) -> Result<Option<IdempotencyKey>, Problem> {
+    let Some(key) = key else { return Ok(None) };
+    let of_transaction = Some(IdempotencyKey { key: !key.key, ..key });
+    if is_random(call) {
+        return Ok(of_transaction);
+    }
     let read = RowOp {
         table: LEASE_TABLE.into(),
         action: Action::Get { column: String::new() },
@@ -284,12 +286,7 @@ pub(super) async fn claim(
         Command { writes: vec![Write { row: row.to_owned(), ops: vec![read] }], idempotency_key: Some(key) };
     match call.backend().write_covered(command, call.deadline).await {
         Ok((Reply::KeyReused, _)) => Err(WriteError::KeyReused.into()),
-        Ok((Reply::Done(results), Some(covered))) => {
-            let is_new =
-                matches!(results[..], [WriteResult::Applied { version, .. }] if version == covered.version);
-            Ok((Some(of_transaction), !is_new))
-        }
-        Ok(_) => Ok((Some(of_transaction), true)),
+        Ok(_) => Ok(of_transaction),
         Err(error) if error.outcome() == Outcome::Unknown && !is_forgotten(&error) => {
             Err(Error::Unavailable(error.to_string()).into())
         }

@@ -59,10 +59,11 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
         // A refusal for lack of room must come before the lease has a place.
         wait.enter(&mut call)?;
     }
-    let (key, may_be_repeat) = claim(&call, &lock_row(name), key).await?;
-    let mut standing = locks::contend(call.backend(), &contender, key, call.deadline).await?;
+    let key = claim(&call, &lock_row(name), key).await?;
+    let (mut standing, is_repeat) =
+        locks::contend_or_repeat(call.backend(), &contender, key, call.deadline).await?;
     // The remembered answer may be a token that the lease has lost since.
-    if may_be_repeat && matches!(standing, Standing::Holds(_)) {
+    if is_repeat && matches!(standing, Standing::Holds(_)) {
         let read = locks::standing(call.backend(), name, lease, call.deadline).await;
         standing = read.map_err(|error| keeps_place(error.into()))?;
         if standing == Standing::Outside {

@@ -1,6 +1,6 @@
 //! Finds out what exactly does not exist: a shard can tell only for itself whether it has a table.
 
-use quoring_api::command::{Missing, Query, QueryResult};
+use quoring_api::command::{Missing, Query, QueryResult, Version};
 use quoring_core::auth::DataRight::Read;
 
 use crate::{
@@ -34,19 +34,25 @@ pub(crate) async fn problem(call: &Call, table: &str, missing: Missing) -> Probl
 }
 
 /// Finds out which part was missing when a write found nothing, by asking the shard again. If it now has
-/// what the query asks for, that was created meanwhile: `created` was missing.
+/// what the query asks for, that was created meanwhile: `created` was missing. Any replica may answer
+/// that has reached the write's version.
 pub(crate) async fn missing_part(
     call: &Call,
-    table: &str,
-    row: &str,
+    (table, row, version): (&str, &str, Version),
     query: Query,
     created: Missing,
 ) -> Missing {
     if !call.caller.may(|rights| rights.allows(Read, Some(table), Some(row))) {
         return created;
     }
-    let reply =
-        call.backend().query_covered(Target::Row(row), query, Consistency::Linearizable, call.deadline).await;
+    let shards = call.backend().without_session();
+    let ask = |consistency| shards.query_covered(Target::Row(row), query.clone(), consistency, call.deadline);
+    let reply = match ask(Consistency::Stale).await {
+        Ok((reply, Some(covered))) if covered.is_settled && covered.version >= version => {
+            Ok((reply, Some(covered)))
+        }
+        _ => ask(Consistency::Linearizable).await,
+    };
     match reply.map(|(reply, _)| reply.result) {
         Ok(QueryResult::Missing(missing)) => missing,
         Ok(_) => created,

@@ -209,13 +209,14 @@ pub(crate) async fn delete(mut call: Call) -> Result<Response, Problem> {
         |fingerprint| fingerprint,
     )?;
     let op = RowOp { table: table.clone(), action: Action::DeleteRow, condition: Condition::Always };
-    let (_, result) = write_row(&call, Write { row: row.clone(), ops: vec![op] }, idempotency_key).await?;
+    let (version, result) =
+        write_row(&call, Write { row: row.clone(), ops: vec![op] }, idempotency_key).await?;
     call.gateway.row_reads.forget(&table, &row);
     if has_deleted(result)? {
         return Ok(response::text("OK"));
     }
     let query = Query::Row { table: table.clone(), row: row.clone() };
-    let missing = not_found::missing_part(&call, &table, &row, query, Missing::Row).await;
+    let missing = not_found::missing_part(&call, (&table, &row, version), query, Missing::Row).await;
     Err(not_found::problem(&call, &table, missing).await)
 }
 

@@ -88,8 +88,8 @@ fn document(routes: &[Route]) -> Value {
             "description": "A distributed key-value store. Any node can answer any request. Every response \
                 has the header Quoring-Request-Id. Every request takes 'traceparent', and 'Prefer: timing', which \
                 adds Server-Timing to its response. With 'Prefer: handling=strict', an unknown parameter \
-                gets status 400. 'Prefer: random-key' saves a batch or transaction a round of consensus if \
-                its Idempotency-Key is random.",
+                gets status 400. 'Prefer: random-key' saves a batch, a transaction, a lock or a write with a \
+                lease a round of consensus if its Idempotency-Key is random.",
         },
         "tags": Tag::ALL.map(Tag::describe),
         "paths": paths,

@@ -42,7 +42,8 @@ use crate::{
 /// A request as its handler receives it.
 pub(crate) struct Call {
     pub(crate) gateway: Arc<Gateway>,
-    /// Replaces the gateway's backend for a request that has a birth or a session, or is a bounded read.
+    /// Replaces the gateway's backend for a request that has a birth, an expiry or a session, or is a
+    /// bounded read.
     pub(crate) own_backend: Option<Backend>,
     pub(crate) parts: Parts,
     /// The names in the path, decoded and checked, in order.

@@ -136,6 +136,61 @@ async fn missing_part_is_named() {
 }
 
 #[tokio::test]
+async fn a_lagging_replica_does_not_name_the_missing_part() {
+    let server = Server::start().await;
+    server.put("/data/t/other/c", b"v").await.ok();
+    server.model.lag();
+    server.put("/data/t/r/c", b"v").await.ok();
+    assert_eq!(server.delete("/data/t/r/d").await.problem(404)["missing"], "column");
+}
+
+#[tokio::test]
+async fn a_random_key_of_a_leased_write_is_not_claimed_and_applies_once() {
+    for path in ["/kv/k", "/locks/l"] {
+        let server = Server::start().await;
+        let lease = server.post("/leases?ttl=1h", "").await.json();
+        let target = format!("{path}?lease={}", lease["id"].as_str().unwrap());
+        let send = async |prefer| {
+            let before = server.model.proposals();
+            let answer =
+                server.send("PUT", &target, &[("idempotency-key", "k"), ("prefer", prefer)], b"v").await.ok();
+            (server.model.proposals() - before, answer.header("etag").map(str::to_owned), answer.body)
+        };
+        let (proposals, etag, body) = send("random-key").await;
+        assert_eq!(send("handling=strict").await, (proposals + 1, etag, body), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_repeat_with_a_random_key_does_not_replay_a_lost_lock() {
+    let server = Server::start().await;
+    let lease = server.post("/leases?ttl=1h", "").await.json();
+    let target = format!("/locks/l?lease={}", lease["id"].as_str().unwrap());
+    let headers = [("idempotency-key", "k"), ("prefer", "random-key")];
+    server.send("PUT", &target, &headers, b"").await.ok();
+    server.delete(&target).await.ok();
+    assert_eq!(server.send("PUT", &target, &headers, b"").await.status, 423);
+}
+
+#[tokio::test]
+async fn a_revocation_removes_the_cells_that_a_lagging_replica_lacks() {
+    for known in [0, 1] {
+        let server = Server::start().await;
+        let lease = server.post("/leases?ttl=1h", "").await.json();
+        let id = lease["id"].as_str().unwrap();
+        for cell in 0..2 {
+            if cell == known {
+                server.model.lag();
+            }
+            server.put(&format!("/kv/{cell}?lease={id}"), b"v").await.ok();
+        }
+        assert_eq!(server.delete(&format!("/leases/{id}")).await.status, 200);
+        server.get("/kv/0").await.problem(404);
+        server.get("/kv/1").await.problem(404);
+    }
+}
+
+#[tokio::test]
 async fn writes_keep_their_conditions() {
     let server = Server::start().await;
     let put = async |name: &str, value: &str| server.send("PUT", "/kv/k", &[(name, value)], b"v").await;

@@ -39,7 +39,7 @@ pub enum Promise {
 pub struct Session<S> {
     shards: S,
     promise: Option<Promise>,
-    seen: Mutex<Seen>,
+    seen: Arc<Mutex<Seen>>,
 }
 
 struct Seen {
@@ -50,7 +50,12 @@ struct Seen {
 impl<S: Shards> Session<S> {
     /// Continues a session from its frontier. A new session has the default one.
     pub fn new(shards: S, frontier: Frontier, promise: Option<Promise>) -> Self {
-        Self { shards, promise, seen: Mutex::new(Seen { frontier, has_reply: false }) }
+        Self { shards, promise, seen: Arc::new(Mutex::new(Seen { frontier, has_reply: false })) }
+    }
+
+    /// Returns the same session on another way to the shards.
+    pub(crate) fn through(&self, shards: S) -> Self {
+        Self { shards, promise: self.promise, seen: self.seen.clone() }
     }
 
     /// Returns all that the session has seen.

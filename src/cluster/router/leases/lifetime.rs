@@ -1,4 +1,4 @@
-//! The life of a lease: its beginning, its renewals and its end.
+//! The life of a lease: its beginning, its renewals and the time that it has left.
 
 use std::time::Duration;
 
@@ -20,7 +20,6 @@ use tokio::time::Instant;
 use super::{
     id::LeaseId,
     ops::op,
-    reap::reap_all,
     survey::{lately_silent, shard_of, silent},
 };
 use crate::cluster::{
@@ -47,17 +46,6 @@ const SPARE_IDS: usize = 16;
 /// The most ids that are drawn to find those outside the silent shards.
 const MAX_ID_DRAWS: usize = 256;
 
-/// What a revocation has done.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Revoked {
-    /// The lease has ended, and its members are gone.
-    Wholly,
-    /// The lease has ended, and its shard's leader will remove the members.
-    Partly,
-    /// The lease had ended before.
-    Unknown,
-}
-
 /// Makes a lease.
 ///
 /// A repeat must return the first id, but an id that followed from the key would bring an ended lease back
@@ -77,9 +65,7 @@ pub async fn grant(
     let is_deciding = map.settings.version >= ClusterVersion::REVISED_RULES;
     let Some(key) = idempotency_key else {
         let draw = || LeaseId::new(random::value(), random::value(), is_deciding, owner);
-        let lease = in_answering_shard(shards, draw, LeaseId::row, deadline).await;
-        write_one(shards, (lease.row(), life), None, deadline).await?;
-        return Ok(lease);
+        return grant_anywhere(shards, draw, life, deadline).await;
     };
     let partitioner = map.partitioner();
     let place = |row: String| (partitioner.position(&row), row);
@@ -91,7 +77,11 @@ pub async fn grant(
     let id = |random| id_of_kind(random, is_deciding);
     let draw =
         || std::iter::repeat_with(random::value).find(|by| place(id(*by).row()) < anchor).unwrap_or_default();
-    let by = in_answering_shard(shards, draw, |by| id(*by).row(), deadline).await;
+    let find = |count| in_answering_shard(shards, (&draw, count), |by| id(*by).row(), deadline);
+    let by = match find(1).await {
+        Some(by) => by,
+        None => find(SPARE_IDS).await.unwrap_or_else(&draw),
+    };
     let change = Change::Add { by, min: None, max: None };
     let update = Update { change, content_type: None, ttl_ms: None, max_value_bytes: u64::MAX };
     let actions = [
@@ -122,28 +112,72 @@ pub async fn grant(
     }
 }
 
-/// Draws an id whose row lies in a shard that answers. If no such shard is found, any id will do.
-async fn in_answering_shard<T>(
+/// Makes a lease without a key. Its first shard is probed beside the write, because a slow write does not
+/// show that another shard would do better. If another shard takes over, that write may still leave a spare
+/// lease, which expires.
+async fn grant_anywhere(
     shards: &impl Participants,
-    draw: impl Fn() -> T,
-    row_of: impl Fn(&T) -> String,
+    draw: impl Fn() -> LeaseId,
+    life: RowOp,
     deadline: Instant,
-) -> T {
-    for count in [1, SPARE_IDS] {
-        let spared = lately_silent(shards);
-        let shard = |id: &T| shard_of(shards, &row_of(id)).filter(|shard| !spared.contains(shard));
-        let drawn: Vec<_> =
-            (0..MAX_ID_DRAWS).map(|_| draw()).filter_map(|id| Some((shard(&id)?, id))).take(count).collect();
-        let rows: Vec<String> = drawn.iter().map(|(_, id)| row_of(id)).collect();
-        let rows: Vec<&str> = rows.iter().map(String::as_str).collect();
-        let patience = PLACEMENT_PATIENCE + 2 * shards.clock().distance();
-        let soon = deadline.keeping(3.0 * QUARTER).min(Instant::now() + patience);
-        let failed = Box::pin(silent(shards, &rows, soon)).await;
-        if let Some((_, id)) = drawn.into_iter().find(|(shard, _)| !failed.contains(shard)) {
-            return id;
+) -> Result<LeaseId, WriteError> {
+    let lease = in_nearest_shard(shards, &draw);
+    let row = lease.row();
+    let find_other = || Box::pin(in_answering_shard(shards, (&draw, SPARE_IDS), LeaseId::row, deadline));
+    let other_if_silent = async {
+        let is_silent = !silent(shards, &[&row], probe_deadline(shards, deadline)).await.is_empty();
+        if is_silent { find_other().await } else { None }
+    };
+    let other = tokio::select! {
+        biased;
+        written = write_one(shards, (row.clone(), life.clone()), None, deadline) => match written {
+            Err(WriteError::Failed(Error::Unknown(_))) if Instant::now() < deadline => None,
+            written => return written.map(|_| lease),
+        },
+        Some(other) = Box::pin(other_if_silent) => Some(other),
+    };
+    let lease = match other {
+        Some(other) => other,
+        None => find_other().await.unwrap_or_else(&draw),
+    };
+    write_one(shards, (lease.row(), life), None, deadline).await.map(|_| lease)
+}
+
+/// Draws an id outside the silent shards. Among distant nodes, it prefers a shard that this node leads, which
+/// saves the lease's requests a round trip. In one room, the leases of a node spread over all shards.
+fn in_nearest_shard(shards: &impl Participants, draw: impl Fn() -> LeaseId) -> LeaseId {
+    let spared = lately_silent(shards);
+    let is_in_one_room = shards.clock().distance().is_zero();
+    let mut first = None;
+    for lease in (0..MAX_ID_DRAWS).map(|_| draw()) {
+        match shard_of(shards, &lease.row()).filter(|shard| !spared.contains(shard)) {
+            Some(shard) if is_in_one_room || shards.leads_shard(shard) => return lease,
+            Some(_) => first = first.or(Some(lease)),
+            None => {}
         }
     }
-    draw()
+    first.unwrap_or_else(draw)
+}
+
+fn probe_deadline(shards: &impl Shards, deadline: Instant) -> Instant {
+    deadline.keeping(3.0 * QUARTER).min(Instant::now() + PLACEMENT_PATIENCE + 2 * shards.clock().distance())
+}
+
+/// Draws this many ids, and returns one whose row lies in a shard that answers.
+async fn in_answering_shard<T>(
+    shards: &impl Participants,
+    (draw, count): (impl Fn() -> T, usize),
+    row_of: impl Fn(&T) -> String,
+    deadline: Instant,
+) -> Option<T> {
+    let spared = lately_silent(shards);
+    let shard = |id: &T| shard_of(shards, &row_of(id)).filter(|shard| !spared.contains(shard));
+    let drawn: Vec<_> =
+        (0..MAX_ID_DRAWS).map(|_| draw()).filter_map(|id| Some((shard(&id)?, id))).take(count).collect();
+    let rows: Vec<String> = drawn.iter().map(|(_, id)| row_of(id)).collect();
+    let rows: Vec<&str> = rows.iter().map(String::as_str).collect();
+    let failed = Box::pin(silent(shards, &rows, probe_deadline(shards, deadline))).await;
+    drawn.into_iter().find(|(shard, _)| !failed.contains(shard)).map(|(_, id)| id)
 }
 
 /// Lets a lease last for `ttl_ms` from now. Returns false if it has ended.
@@ -173,20 +207,6 @@ pub async fn remaining(
     Ok(life.map(|life| life.expires_at.unwrap_or_default().0.saturating_sub(shards.clock().now().0).max(1)))
 }
 
-/// Ends a lease, and removes its members as far as it gets by the deadline.
-pub async fn revoke(
-    shards: &impl Participants,
-    lease: &LeaseId,
-    idempotency_key: Option<IdempotencyKey>,
-    deadline: Instant,
-) -> Result<Revoked, WriteError> {
-    let end = op(Action::Delete { column: LIFE.into() }, Condition::Always);
-    if write_one(shards, (lease.row(), end), idempotency_key, deadline).await? == OpResult::Deleted(0) {
-        return Ok(Revoked::Unknown);
-    }
-    Ok(reap_all(shards, lease, deadline).await.map_or(Revoked::Partly, |()| Revoked::Wholly))
-}
-
 /// Applies one operation without a condition.
 pub(super) async fn write_one(
     shards: &impl Shards,
@@ -194,10 +214,21 @@ pub(super) async fn write_one(
     idempotency_key: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<OpResult, WriteError> {
-    let command = Command { writes: vec![Write { row, ops: vec![op] }], idempotency_key };
+    let mut results = write_row(shards, Write { row, ops: vec![op] }, idempotency_key, deadline).await?;
+    results.pop().ok_or(WriteError::UnexpectedReply)
+}
+
+/// Applies operations without conditions to one row.
+pub(super) async fn write_row(
+    shards: &impl Shards,
+    write: Write,
+    idempotency_key: Option<IdempotencyKey>,
+    deadline: Instant,
+) -> Result<Vec<OpResult>, WriteError> {
+    let command = Command { writes: vec![write], idempotency_key };
     let (reply, _) = shards.write_covered(command, deadline).await.map_err(WriteError::Failed)?;
     match write_results(reply, 1)?.pop() {
-        Some(WriteResult::Applied { mut results, .. }) => results.pop().ok_or(WriteError::UnexpectedReply),
+        Some(WriteResult::Applied { results, .. }) => Ok(results),
         _ => Err(WriteError::UnexpectedReply),
     }
 }

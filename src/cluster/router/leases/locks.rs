@@ -109,18 +109,28 @@ async fn read(
 /// Takes a lock, or a place in its queue.
 pub async fn contend(
     shards: &impl Participants,
-    Contender { name, lease, text, may_wait }: &Contender,
+    contender: &Contender,
     idempotency_key: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Standing, WriteError> {
+    contend_or_repeat(shards, contender, idempotency_key, deadline).await.map(|(standing, _)| standing)
+}
+
+/// Works as [`contend`], and also returns whether the answer is that of an earlier request with the key.
+pub(crate) async fn contend_or_repeat(
+    shards: &impl Participants,
+    Contender { name, lease, text, may_wait }: &Contender,
+    idempotency_key: Option<IdempotencyKey>,
+    deadline: Instant,
+) -> Result<(Standing, bool), WriteError> {
     let contend = LeaseOp::Contend { lease: lease.as_str().into(), text: text.clone(), may_wait: *may_wait };
     let enrol = lease_op(LeaseOp::Enrol(Member::Lock(name.clone())));
     // The rows are in this order, as `lease/` sorts before `lock/`.
     let writes = by_row([is_alive(lease), (lease.row(), enrol), (layout::lock_row(name), lease_op(contend))]);
     let run = |transaction| txn::run_extended(shards.clone(), transaction, deadline);
     let decision =
-        run_with_room(shards, Transaction { writes, idempotency_key }.into(), deadline, run).await?.rows;
-    Ok(match &decision.results[..] {
+        run_with_room(shards, Transaction { writes, idempotency_key }.into(), deadline, run).await?;
+    let standing = match &decision.rows.results[..] {
         [WriteResult::Failed { .. }, _] => Standing::Ended,
         // The first failure ends a transaction, so the lease may not have been checked.
         [_, WriteResult::Failed { .. }] => {
@@ -134,7 +144,8 @@ pub async fn contend(
             _ => return Err(WriteError::UnexpectedReply),
         },
         _ => return Err(WriteError::UnexpectedReply),
-    })
+    };
+    Ok((standing, decision.is_repeat))
 }
 
 async fn outside(shards: &impl Shards, lease: &LeaseId, deadline: Instant) -> Result<Standing, Error> {
@@ -215,6 +226,11 @@ pub async fn release(
     }
 }
 
+/// Spares a lease that has forgotten a lock the transaction of [`dismiss_later`].
+pub(super) fn cancel_dismissal(shards: &impl Participants, name: &str, lease: &LeaseId) {
+    shards.transactions().dismissals.lock().remove(&(name.to_owned(), lease.as_str().to_owned()));
+}
+
 /// Makes a lease forget a lock, unless the lease has come back to it. If that fails, the lock only keeps
 /// counting as one of the lease's members.
 fn dismiss_later(shards: &impl Participants, name: String, lease: String) {
@@ -227,7 +243,9 @@ fn dismiss_later(shards: &impl Participants, name: String, lease: String) {
     let own = shards.clone();
     let dismiss = async move {
         sleep(DISMISSAL_DELAY).await;
-        own.transactions().dismissals.lock().remove(&pair);
+        if !own.transactions().dismissals.lock().remove(&pair) {
+            return;
+        }
         let (name, lease) = pair;
         let writes = by_row([
             (layout::lock_row(&name), lease_op(LeaseOp::CheckLeft(lease.clone()))),

@@ -7,14 +7,14 @@
 use std::time::Duration;
 
 use quoring_api::{
-    command::{Action, Columns, Condition, OpResult, RowOp, Write, WriteResult},
+    command::{Action, Columns, Condition, OpResult, RowOp, Version, Write, WriteResult},
     error::Error,
     format,
     lease::{LEASE_TABLE, LeaseOp, Member},
     transaction::MAX_TXN_ITEMS,
 };
 use quoring_core::shard::{
-    leases::layout::{self, LEASE_ROWS, MEMBERS},
+    leases::layout::{self, LEASE_ROWS, MEMBER_COUNT, MEMBERS},
     txn::is_failed_condition,
 };
 use tokio::time::{Instant, sleep_until};
@@ -58,6 +58,26 @@ enum Membership {
     Unknown,
 }
 
+/// The members that a lease's row lists, stale or not.
+#[derive(Default)]
+pub(super) struct Roster {
+    pub(super) members: Vec<Member>,
+    /// The version of their count; `None` if there are no members, or if further ones follow.
+    pub(super) version: Option<Version>,
+}
+
+/// Reads all members of a lease; `None` if that fails, or if they fill more than a page.
+pub(super) async fn roster(
+    shards: &impl Shards,
+    lease: &LeaseId,
+    consistency: Consistency,
+    deadline: Instant,
+) -> Option<Roster> {
+    let (roster, next) =
+        read_roster(shards, lease, (None, MAX_MEMBERS_PAGE), consistency, deadline).await.ok()?;
+    next.is_none().then_some(roster)
+}
+
 /// Reads the members after a cursor, stale or not. Returns them, and the cursor of the next page.
 pub(crate) async fn page(
     shards: &impl Shards,
@@ -86,23 +106,36 @@ pub(crate) async fn page_for_renewal(
 async fn read_page(
     shards: &impl Shards,
     lease: &LeaseId,
-    (after, limit): (Option<String>, u32),
+    part: (Option<String>, u32),
     consistency: Consistency,
     deadline: Instant,
 ) -> Result<(Vec<Member>, Option<String>), Error> {
+    read_roster(shards, lease, part, consistency, deadline).await.map(|(roster, next)| (roster.members, next))
+}
+
+async fn read_roster(
+    shards: &impl Shards,
+    lease: &LeaseId,
+    (after, limit): (Option<String>, u32),
+    consistency: Consistency,
+    deadline: Instant,
+) -> Result<(Roster, Option<String>), Error> {
     let (row, after) = (lease.row(), after.max(Some(MEMBERS.into())));
     let (table, max_bytes) = (LEASE_TABLE.into(), MEMBERS_PAGE_BYTES);
     // The cell that counts the members follows them, and must not cause an empty page.
     let query = Columns { table, row: row.clone(), after, values: true, limit: limit + 1, max_bytes };
     let Ok(page) = shards.ask(Target::Row(&row), query, consistency, deadline).await?.result else {
-        return Ok((Vec::new(), None));
+        return Ok((Roster::default(), None));
     };
+    let version =
+        page.items.iter().find(|(column, _)| column == MEMBER_COUNT).map(|(_, count)| count.version);
     let mut cells: Vec<_> =
         page.items.into_iter().filter(|(column, _)| column.starts_with(MEMBERS)).collect();
     let has_more = cells.len() > limit as usize || page.next.is_some_and(|next| next.starts_with(MEMBERS));
     cells.truncate(limit as usize);
     let next = cells.last().filter(|_| has_more).map(|(column, _)| column.clone());
-    Ok((cells.iter().filter_map(|(_, cell)| format::decode_plain(&cell.bytes).ok()).collect(), next))
+    let members = cells.iter().filter_map(|(_, cell)| format::decode_plain(&cell.bytes).ok()).collect();
+    Ok((Roster { members, version }, next))
 }
 
 async fn memberships(

@@ -8,13 +8,15 @@ pub mod locks;
 pub(crate) mod members;
 mod ops;
 mod reap;
+mod revocation;
 mod survey;
 
 pub use self::{
     id::LeaseId,
-    lifetime::{Revoked, grant, remaining, renew, revoke},
+    lifetime::{grant, remaining, renew},
     ops::{Attachment, attach, fence, is_alive, member_row},
     reap::{probe, reap, reap_all},
+    revocation::{Revoked, revoke},
 };
 pub(crate) use self::{
     members::run_with_room,

@@ -40,9 +40,9 @@ use crate::cluster::{
 };
 
 /// The time in which a shard must answer, and a single member must be removed, at the first attempt.
-const FIRST_PATIENCE: Duration = Duration::from_secs(1);
+pub(super) const FIRST_PATIENCE: Duration = Duration::from_secs(1);
 /// The time limit of the common transaction. Its locks would be settled then anyway.
-const COMMON_PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const COMMON_PATIENCE: Duration = Duration::from_secs(2);
 /// Replaces [`FIRST_PATIENCE`] at a later attempt, so that leases end in a slow cluster, too.
 const LATER_PATIENCE: Duration = Duration::from_secs(4);
 /// The round trips that these limits allow for: two phases, each with a call and a commit.
@@ -56,6 +56,12 @@ pub(crate) enum Attempt {
     First,
     /// The members get no common transaction, which would keep their rows locked again and again.
     Later,
+}
+
+impl Attempt {
+    fn patience(self) -> Duration {
+        if self == Self::First { FIRST_PATIENCE } else { LATER_PATIENCE }
+    }
 }
 
 /// What a removal has achieved.
@@ -102,6 +108,11 @@ pub async fn probe(shards: &impl Shards, leases: &[EndedLease], deadline: Instan
     stream::iter(by_shard.into_values()).map(ask).buffer_unordered(MAX_PARALLEL_SHARDS).try_collect().await
 }
 
+/// Returns the end of a step that has this much time, and its round trips.
+pub(super) fn within(shards: &impl Shards, patience: Duration, deadline: Instant) -> Instant {
+    deadline.min(Instant::now() + patience + TXN_ROUND_TRIPS * shards.clock().distance())
+}
+
 /// Removes as many of these members as it can by the deadline.
 pub(crate) async fn remove(
     shards: &impl Participants,
@@ -109,18 +120,24 @@ pub(crate) async fn remove(
     attempt: Attempt,
     deadline: Instant,
 ) -> Removal {
-    let within =
-        |patience| deadline.min(Instant::now() + patience + TXN_ROUND_TRIPS * shards.clock().distance());
-    let (patience, mut silent) = match attempt {
-        Attempt::First => (FIRST_PATIENCE, survey::lately_silent(shards)),
-        Attempt::Later => (LATER_PATIENCE, BTreeSet::new()),
-    };
+    let left = retain_reachable(shards, &mut leases, attempt, deadline).await;
+    remove_reachable(shards, (leases, left), attempt, deadline).await
+}
+
+/// Drops the members whose shards do not answer, and returns the ids of their leases.
+pub(super) async fn retain_reachable(
+    shards: &impl Participants,
+    leases: &mut Vec<EndedLease>,
+    attempt: Attempt,
+    deadline: Instant,
+) -> BTreeSet<String> {
+    let mut silent = if attempt == Attempt::First { survey::lately_silent(shards) } else { BTreeSet::new() };
     // A transaction that is bound to fail would keep the rows of the other shards locked meanwhile.
     let is_reachable =
         |silent: &BTreeSet<_>, row: &str| shard_of(shards, row).is_some_and(|it| !silent.contains(&it));
     let rows: Vec<String> = leases.iter().flat_map(|lease| &lease.members).map(member_row).collect();
     let rows: Vec<&str> = rows.iter().map(String::as_str).filter(|row| is_reachable(&silent, row)).collect();
-    silent.extend(survey::silent(shards, &rows, within(patience)).boxed().await);
+    silent.extend(survey::silent(shards, &rows, within(shards, attempt.patience(), deadline)).boxed().await);
     let mut left = BTreeSet::new();
     leases.retain_mut(|EndedLease { id, members }| {
         let all = members.len();
@@ -128,8 +145,19 @@ pub(crate) async fn remove(
         left.extend((members.len() < all).then(|| id.clone()));
         !members.is_empty()
     });
+    left
+}
+
+/// Works as [`remove`], for members whose shards have just answered. `left` has the leases with other
+/// members.
+pub(super) async fn remove_reachable(
+    shards: &impl Participants,
+    (leases, mut left): (Vec<EndedLease>, BTreeSet<String>),
+    attempt: Attempt,
+    deadline: Instant,
+) -> Removal {
     if attempt == Attempt::First && !leases.is_empty() {
-        match reap(shards, &leases, within(COMMON_PATIENCE)).await {
+        match reap(shards, &leases, within(shards, COMMON_PATIENCE, deadline)).await {
             Ok(true) => return Removal::Left(left),
             Ok(false) => return Removal::Alive,
             Err(error) => tracing::debug!(?error, "remove the members of leases together"),
@@ -143,7 +171,7 @@ pub(crate) async fn remove(
     // Somebody may be waiting for a lock.
     singles.sort_by_key(|single| !matches!(single.members[..], [Member::Lock(_)]));
     let remove_one = |single: EndedLease| {
-        let (deadline, single) = (within(patience), [single]);
+        let (deadline, single) = (within(shards, attempt.patience(), deadline), [single]);
         async move {
             let is_removed = Instant::now() < deadline && reap(shards, &single, deadline).await == Ok(true);
             let [EndedLease { id, .. }] = single;

@@ -10,7 +10,11 @@ use parking_lot::Mutex;
 use quoring_api::{
     command::Timestamp, error::Error, format::ClusterVersion, ids::GroupId, transaction::MAX_TXN_ITEMS,
 };
-use quoring_core::shard::leases::{self, EndedLease};
+use quoring_core::shard::{
+    AnyShard,
+    leases::{self, Ended, EndedLease},
+    view::{Fatal, View},
+};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::Instant,
@@ -36,6 +40,11 @@ const LATER_REAP_PAUSE: Duration = Duration::from_millis(500);
 /// How long a lease counts as unreaped after a failed attempt.
 const FAILURE_MEMORY: Duration = Duration::from_secs(15);
 
+/// The distances that the gateway of a revocation has for the members, before this leader removes them too.
+/// Two removals would wait for each other's locks. In one room, the gateway has finished before the next
+/// search.
+const HEAD_START_DISTANCES: u32 = 2;
+
 /// The number of members of some leases, and those leases.
 type Bundle = (usize, Vec<EndedLease>);
 
@@ -46,16 +55,20 @@ pub(super) struct Reaper {
     reaping: Mutex<BTreeSet<String>>,
     /// The leases whose last attempt has failed, and when.
     failed: Mutex<BTreeMap<String, Instant>>,
+    /// The revoked leases, and when a search has first found each.
+    revoked: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl Reaper {
     pub(super) fn new() -> Arc<Self> {
         let [permits, later_permits] =
             [MAX_CONCURRENT_REAPS, MAX_LATER_REAPS].map(Semaphore::new).map(Arc::new);
-        Arc::new(Self { permits, later_permits, reaping: Mutex::default(), failed: Mutex::default() })
+        let (reaping, failed, revoked) = Default::default();
+        Arc::new(Self { permits, later_permits, reaping, failed, revoked })
     }
 
     pub(super) fn report(&self) {
+        self.revoked.lock().retain(|_, at| at.elapsed() < FAILURE_MEMORY);
         let mut failed = self.failed.lock();
         failed.retain(|_, at| at.elapsed() < FAILURE_MEMORY);
         metrics::gauge!(LEASES_UNREAPED).set(failed.len() as f64);
@@ -63,6 +76,30 @@ impl Reaper {
 
     pub(super) fn search(self: &Arc<Self>) -> impl Job {
         Search { reaper: self.clone(), from: Some(Vec::new()), read_time: Duration::ZERO }
+    }
+
+    /// Reads a page of the ended leases, without those that their gateways may still be removing.
+    fn search_page(
+        &self,
+        view: &impl View,
+        shard: AnyShard,
+        (now, from): (Timestamp, Vec<u8>),
+        head_start: Duration,
+    ) -> Result<Ended, Fatal> {
+        let mut page = leases::ended(view, shard, now, from)?;
+        if head_start.is_zero() {
+            return Ok(page);
+        }
+        for lease in std::mem::take(&mut page.leases) {
+            let waited =
+                || self.revoked.lock().entry(lease.id.clone()).or_insert_with(Instant::now).elapsed();
+            if leases::is_deleted(view, shard, &lease.id)? && waited() < head_start {
+                page.due_at = page.due_at.min(now);
+            } else {
+                page.leases.push(lease);
+            }
+        }
+        Ok(page)
     }
 
     /// Waits for the turn of a first attempt. A later attempt gets only a turn that is free.
@@ -124,7 +161,10 @@ impl Job for Search {
         let began = Instant::now();
         let now = shard.now;
         let from = self.from.clone().unwrap_or_default();
-        let page = shard.read(move |view, own| leases::ended(view, own, now, from)).await?;
+        let head_start = HEAD_START_DISTANCES * shard.router().clock().distance();
+        let reaper = self.reaper.clone();
+        let page =
+            shard.read(move |view, own| reaper.search_page(view, own, (now, from), head_start)).await?;
         drop(permit);
         self.read_time += began.elapsed();
         shard.group.signals().search_leases_at(page.due_at);

@@ -12,7 +12,7 @@ use quoring_api::{
 };
 
 use super::{
-    layout::{LEASE_ROWS, LIFE, MEMBERS},
+    layout::{self, LEASE_ROWS, LIFE, MEMBERS},
     walk::walk,
 };
 use crate::shard::{
@@ -53,6 +53,14 @@ pub fn ends_at(key: &[u8], value: Option<&[u8]>) -> Option<Timestamp> {
         return None;
     }
     value.map_or(Some(Timestamp(0)), |value| cell::read(value).ok()?.0.expires_at)
+}
+
+/// Returns whether the life of a lease was deleted, as by a revocation, and has not just expired. It is not
+/// for programs.
+#[doc(hidden)]
+pub fn is_deleted(view: &impl View, shard: AnyShard, id: &str) -> Result<bool, Fatal> {
+    let row = layout::lease_row(id);
+    Ok(view.get(&keys::cell(LEASE_TABLE, shard.partitioner.position(&row), &row, LIFE))?.is_none())
 }
 
 /// Reads a page of the leases that have ended by `now`. The first page begins at the empty key.

@@ -33,7 +33,9 @@ pub const LIFE: &str = "l";
 pub const MEMBERS: &str = "m";
 /// The column that names the holder of a lock.
 pub const HOLDER: &str = "h";
-pub(super) const MEMBER_COUNT: &str = "n";
+/// The column that counts the members. Each change of them gives it a new version. It is not for programs.
+#[doc(hidden)]
+pub const MEMBER_COUNT: &str = "n";
 pub(super) const HOLDER_TEXT: &str = "t";
 pub(super) const QUEUE: &str = "w";
 pub(super) const WAITERS: &str = "q";

@@ -31,6 +31,8 @@ mod tests;
 pub mod timers;
 mod walk;
 
+#[doc(hidden)]
+pub use self::ended::is_deleted;
 pub(crate) use self::pause::{pause, resume_sources};
 pub use self::{
     census::{Census, census, has_any},

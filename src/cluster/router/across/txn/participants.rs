@@ -171,6 +171,12 @@ pub trait Participants: Shards + Clone + Send + 'static {
         false
     }
 
+    /// Returns whether this node believes that it leads a shard. It is not for programs.
+    #[doc(hidden)]
+    fn leads_shard(&self, _shard: GroupId) -> bool {
+        false
+    }
+
     /// Returns what the transactions of this node share.
     fn transactions(&self) -> &Transactions;
 
