@@ -92,6 +92,18 @@ test("a signal ends waits, and leaves the queue of a lock", async () => {
   assert.equal(await connect().holder("javascript/queue"), null);
 });
 
+test("a lock whose lease was copied is not released ahead of that lease", async () => {
+  const deleted = [];
+  const recording = (url, request) => {
+    if (request.method === "DELETE") deleted.push(new URL(url).pathname.split("/")[1]);
+    return fetch(url, request);
+  };
+  const held = await connect(undefined, { fetch: recording }).lock("javascript/cells");
+  assert.match({ ...held }.lease, /^[0-9a-f]+$/);
+  await held.release();
+  assert.deepEqual(deleted, ["leases"]);
+});
+
 test("rows and waits work for names that fetch resolves", async () => {
   const db = connect();
   await db.writeRow("javascript", ".", { a: "1" });

@@ -103,6 +103,7 @@ export async function write(view, operation, options, wantsSlot = true) {
   const { connection } = view;
   const slot = wantsSlot && options.idempotencyKey === undefined ? connection.slots.take() : null;
   const keyed = connection.keyed(request, options);
+  keyed.hasRandomKey = hasLease && options.idempotencyKey === undefined;
   if (slot) keyed.key = keyIn(slot, `${keyed.key}`);
   Object.assign(headers, slotHeaders(`${keyed.key}`));
   try {

@@ -18,6 +18,8 @@ const CLOCK_MARGIN_MS = 200;
 /** After an outage, a lease has 15 s at most, so no attempt at a renewal, and no pause, may be longer than this. */
 const MAX_RENEWAL_MS = 5000;
 const MIN_REVOCATION_MS = 3000;
+/** The time for releasing a lock ahead of its lease. The revocation frees the lock in any case. */
+const RELEASE_MS = 1000;
 
 /** @type {(ttl: unknown) => number} */
 export const checkTtl = (ttl) => checks.milliseconds(ttl, "ttl", 1000, 24 * 3_600_000);
@@ -55,6 +57,8 @@ export class Keeper {
   #givesUp = false;
   /** Whether a function of the application runs under the lease's lock. Its end releases the lock. */
   isInUse = false;
+  /** @type {string | undefined} The path of the lease's lock, until the application learns the id. */
+  soleLock;
   #loss = new AbortController();
   /** @type {() => Error} */
   #describeLoss = () => new LeaseLost(`the lease ${this.id} has ended, or was not renewed in time`);
@@ -160,9 +164,15 @@ export class Keeper {
   }
 
   async revoke() {
-    const connection = this.#connection;
+    const [connection, lock] = [this.#connection, this.signal.aborted ? undefined : this.soleLock];
     this.end();
     if (this.#isRevoked) return;
+    // The next holder need not wait for the revocation, unless cells must vanish with the lock.
+    if (lock && !connection.isClosed) {
+      const release = { method: "DELETE", path: lock, query: { lease: this.id } };
+      const releaseMs = Math.min(RELEASE_MS, connection.timeoutMs / 2);
+      await connection.call({ ...release, timeoutMs: releaseMs, lane: "revocation" }).catch(() => {});
+    }
     // The lease ends by itself after its TTL, so a longer attempt would gain nothing.
     const timeoutMs = Math.min(connection.timeoutMs, Math.max(this.ttlMs, MIN_REVOCATION_MS));
     const request = { method: "DELETE", path: leasePath(this.id), timeoutMs };

@@ -58,10 +58,18 @@ export class HeldLock {
   constructor(view, name, token, keeper) {
     this.name = name;
     this.token = token;
-    this.lease = keeper.id;
+    keeper.soleLock = lockPath(name);
+    // A copy of the lock's members has the lease, too.
+    const lease = Object.getOwnPropertyDescriptor(HeldLock.prototype, "lease");
+    Object.defineProperty(this, "lease", { ...lease, enumerable: true });
     this.#view = view;
     this.#keeper = keeper;
     this.#observe();
+  }
+
+  get lease() {
+    this.#keeper.soleLock = undefined;
+    return this.#keeper.id;
   }
 
   get signal() {
@@ -87,7 +95,7 @@ export class HeldLock {
   async #fenced(view, items, options) {
     // A repeat must reach the cluster, which alone knows the answer to the first call.
     if (this.lost && options.idempotencyKey === undefined) throw this.signal.reason;
-    const fence = ops.ifLock(this.name, this.lease, this.token);
+    const fence = ops.ifLock(this.name, this.#keeper.id, this.token);
     try {
       return await txn(view, [...items, fence], options);
     } catch (error) {
@@ -99,7 +107,7 @@ export class HeldLock {
 
   /** The name under which the lock's function stands in a stack trace. */
   get #frame() {
-    return `holding_${this.lease.replace(/\W/g, "_")}_`;
+    return `holding_${this.#keeper.id.replace(/\W/g, "_")}_`;
   }
 
   /**

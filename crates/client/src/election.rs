@@ -89,7 +89,7 @@ impl Client {
                 }
             }
             // `lead` may have kept the guard. If this request fails, the lease ends with that guard.
-            let _ = self.revoke_lease(guard.lease().id()).await;
+            let _ = guard.lease().end().await;
             if let Some(result) = result.filter(|result| !result.as_ref().is_err_and(is_passing)) {
                 return result;
             }

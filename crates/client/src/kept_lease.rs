@@ -3,7 +3,13 @@
 //! The cluster counts a TTL from the arrival of a renewal. The client counts it from the sending, so it gives
 //! the lease up no later than the cluster does.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use http::Method;
 use quoring_api::error::Outcome;
@@ -76,6 +82,24 @@ impl Status {
     }
 }
 
+/// What a lease is known to have.
+#[derive(Debug, Default)]
+struct Members {
+    /// The lock that the client has taken with it.
+    lock: OnceLock<String>,
+    /// Whether the application has learnt the id, and so may have attached cells.
+    has_others: AtomicBool,
+}
+
+impl Members {
+    /// Releases the lock ahead of the revocation, unless cells must vanish with it.
+    async fn release_sole_lock(&self, client: &Client, lease: &str) {
+        if let Some(name) = self.lock.get().filter(|_| !self.has_others.load(Relaxed)) {
+            client.release_ahead(name, lease).await;
+        }
+    }
+}
+
 /// A lease that a task renews, from [`Client::keep_lease`]. Once it is dropped, the task revokes it, provided
 /// that the runtime goes on.
 #[derive(Debug)]
@@ -86,6 +110,7 @@ pub struct KeptLease {
     ttl: Duration,
     pub(super) status: watch::Receiver<Status>,
     task: AbortHandle,
+    members: Arc<Members>,
 }
 
 /// # Leases that renew themselves
@@ -103,14 +128,27 @@ impl Client {
         }
         let (sender, status) = watch::channel(Status::new(sent + ttl));
         let keeper = Keeper { client: client.clone(), id: id.clone(), ttl, status: sender };
-        Ok(KeptLease { client, id, ttl, status, task: tokio::spawn(keeper.run()).abort_handle() })
+        let members = Arc::default();
+        let task = tokio::spawn(keeper.run(Arc::clone(&members))).abort_handle();
+        Ok(KeptLease { client, id, ttl, status, task, members })
     }
 }
 
 impl KeptLease {
     /// Returns its id.
     pub fn id(&self) -> &str {
+        self.members.has_others.store(true, Relaxed);
         &self.id
+    }
+
+    /// Returns its id for a request that attaches no cell.
+    pub(super) fn own_id(&self) -> &str {
+        &self.id
+    }
+
+    /// Records the lock that the lease was made for.
+    pub(super) fn note_lock(&self, name: &str) {
+        self.members.lock.get_or_init(|| name.to_owned());
     }
 
     /// Returns whether the lease has ended, or must be presumed to have ended. Only [`KeptLease::recover`]
@@ -160,7 +198,8 @@ impl KeptLease {
             let keeper =
                 Keeper { client: self.client.clone(), id: self.id.clone(), ttl: self.ttl, status: sender };
             if keeper.renew(until).await {
-                (self.status, self.task) = (status, tokio::spawn(keeper.run()).abort_handle());
+                (self.status, self.task) =
+                    (status, tokio::spawn(keeper.run(Arc::clone(&self.members))).abort_handle());
                 return Ok(());
             }
             let lost = status.borrow().lost();
@@ -185,6 +224,14 @@ impl KeptLease {
     pub async fn revoke(self) -> Result<(), Error> {
         self.check_process()?;
         self.task.abort();
+        self.end().await
+    }
+
+    /// Works as [`KeptLease::revoke`], but leaves the task to revoke the lease again once it is dropped.
+    pub(super) async fn end(&self) -> Result<(), Error> {
+        if !self.is_lost() {
+            self.members.release_sole_lock(&self.client, &self.id).await;
+        }
         self.client.end_lease(&self.id).await
     }
 
@@ -203,11 +250,14 @@ struct Keeper {
 }
 
 impl Keeper {
-    async fn run(self) {
+    async fn run(self, members: Arc<Members>) {
         tokio::select! {
             () = self.status.closed() => {}
             // The owner of a lost lease may need time to stop its work, and decides when to free its locks.
             () = self.renew_until_lost() => self.status.closed().await,
+        }
+        if self.status.borrow().lost().is_none() {
+            members.release_sole_lock(&self.client, &self.id).await;
         }
         if !self.status.borrow().is_inherited() {
             // After a failure, the lease expires.

@@ -91,7 +91,10 @@ impl Client {
         options: &PutOptions,
     ) -> Result<Version, Error> {
         let query = [("lease", Some(lease.to_owned())), ("ttl", options.ttl_ms.map(format_duration_ms))];
-        let request = Request { body: value, ..Request::write(Method::PUT, key.path_with(&query)) };
+        let mut request = Request { body: value, ..Request::write(Method::PUT, key.path_with(&query)) };
+        if options.idempotency_key.is_none() {
+            request.note_random_key();
+        }
         self.written_version(&self.send_with(request, options).await?)
     }
 }

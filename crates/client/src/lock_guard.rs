@@ -49,10 +49,10 @@ impl Client {
             let answer = tokio::select! {
                 biased;
                 lost = lease.lost() => return Err(Error::lease_lost(self.server(), lost)),
-                answer = self.wait_for_lock(name, lease.id(), text, Duration::MAX) => answer?,
+                answer = self.wait_for_lock(name, lease.own_id(), text, Duration::MAX) => answer?,
             };
             if let LockAnswer::Granted { token } = answer {
-                return Ok(LockGuard { client: self.detached(), name: name.to_owned(), token, lease });
+                return Ok(self.guard(name, token, lease));
             }
         }
     }
@@ -60,8 +60,13 @@ impl Client {
     /// Works as [`Client::lock`] without waiting. A lock that is held is [`Error::is_locked`].
     pub async fn try_lock(&self, name: &str, text: &str, ttl: Duration) -> Result<LockGuard, Error> {
         let lease = self.keep_lease(ttl).await?;
-        let token = self.acquire_lock(name, lease.id(), text).await?;
-        Ok(LockGuard { client: self.detached(), name: name.to_owned(), token, lease })
+        let token = self.acquire_lock(name, lease.own_id(), text).await?;
+        Ok(self.guard(name, token, lease))
+    }
+
+    fn guard(&self, name: &str, token: u64, lease: KeptLease) -> LockGuard {
+        lease.note_lock(name);
+        LockGuard { client: self.detached(), name: name.to_owned(), token, lease }
     }
 }
 

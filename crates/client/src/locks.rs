@@ -15,6 +15,9 @@ use super::{Client, Error, Request, Scan, ScanOptions, url::Path, wait::Wait};
 /// The pause before a lock is observed again after a refusal.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 
+/// The time for releasing a lock ahead of its lease.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+
 fn lock_path(name: &str) -> Path {
     Path::new().segment("locks").segment(name)
 }
@@ -32,6 +35,7 @@ impl Client {
     pub async fn acquire_lock(&self, name: &str, lease: &str, text: &str) -> Result<u64, Error> {
         let mut request = Request::write(Method::PUT, path_with_lease(name, lease).finish());
         request.body = Bytes::copy_from_slice(text.as_bytes());
+        request.note_random_key();
         match self.parse(&self.send(request).await?, Outcome::Unknown)? {
             LockAnswer::Granted { token } => Ok(token),
             LockAnswer::Queued { .. } => {
@@ -72,6 +76,13 @@ impl Client {
     /// [`Error::is_not_found`].
     pub async fn release_lock(&self, name: &str, lease: &str) -> Result<(), Error> {
         self.send_for_ok(Request::write(Method::DELETE, path_with_lease(name, lease).finish())).await
+    }
+
+    /// Releases a lock whose lease is about to be revoked, so that the next holder need not wait for that.
+    pub(super) async fn release_ahead(&self, name: &str, lease: &str) {
+        let request = Request::strict(Method::DELETE, path_with_lease(name, lease).finish());
+        // The revocation frees the lock in any case.
+        let _ = tokio::time::timeout(RELEASE_TIMEOUT.min(self.timeout() / 2), self.send(request)).await;
     }
 
     /// Takes a lock away from the holder that has this token, whichever lease that is.

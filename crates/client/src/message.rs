@@ -56,9 +56,14 @@ impl Request {
         if let Some(key) = random_key {
             let key = key.to_string().parse().expect("digits are a header value");
             request.headers.insert(IDEMPOTENCY_KEY, key);
-            request.headers.insert("prefer", HeaderValue::from_static("handling=strict, random-key"));
+            request.note_random_key();
         }
         request
+    }
+
+    /// Says that no other request can have this one's key.
+    pub(super) fn note_random_key(&mut self) {
+        self.headers.insert("prefer", HeaderValue::from_static("handling=strict, random-key"));
     }
 
     pub(super) fn is_renewal(&self) -> bool {

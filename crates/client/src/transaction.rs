@@ -129,7 +129,7 @@ impl Transaction {
 
     /// Adds the condition that a guard still holds its lock.
     pub fn if_held(self, guard: &LockGuard) -> Self {
-        self.if_lock(guard.name(), guard.lease().id(), guard.token())
+        self.if_lock(guard.name(), guard.lease().own_id(), guard.token())
     }
 
     /// Adds an operation. Writes happen in order, and a get or a list sees the state before the transaction.

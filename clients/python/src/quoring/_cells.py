@@ -11,7 +11,7 @@ from . import _checks, _failures, ops
 from ._connection import Query, Request, garbled, parse
 from ._runtime import Response
 from ._slots import slot_headers
-from ._transactions import MAX_BATCH_OPERATIONS, Transactions, json_request, note_lease, of_lease
+from ._transactions import MAX_BATCH_OPERATIONS, Transactions, json_request, note_lease, note_random_key, of_lease
 from ._values import Cell, Duration, Entry, Key, Members, Result, Value, columns_in, entry_of, value_members
 from ._waiting import until_changed
 from .errors import BatchFailed, Conflict, Gone, QuoringError, Refused, TooLarge
@@ -65,6 +65,8 @@ class Cells(Transactions):
             request.headers["If-Match"] = f'"{operation.version}"'
         if options:
             note_lease(request, [operation])
+            if "lease" in options:
+                note_random_key(request, idempotency_key)
         slots = self._connection.slots
         slot = slots.take() if wants_slot and idempotency_key is None else None
         request.keyed(idempotency_key, slot)

@@ -24,6 +24,8 @@ RENEWALS_PER_TTL = 3
 MAX_RENEWAL_SECONDS = 5.0
 """After an outage, a lease has 15 s at most, so no attempt at a renewal, and no pause, may be longer than this."""
 MIN_REVOCATION_SECONDS = 3.0
+RELEASE_SECONDS = 1.0
+"""The time for releasing a lock ahead of its lease. The revocation frees the lock in any case."""
 CLOCK_MARGIN_SECONDS = 0.2
 """The most by which a node's wrong clock shortens a lease."""
 
@@ -61,6 +63,8 @@ class Keeper:
         """Whether renewals end at a loss. Others wait for a lock, so a holder that has lost it must not keep it."""
         self.is_in_use = False
         """Whether a block of the application runs under the lease's lock. Closing the client must not free it."""
+        self.sole_lock: str | None = None
+        """The path of the lease's lock, until the application learns the id and so can attach cells."""
         self._connection = connection
         self._renewed_at = sent
         self._has_lapsed = False
@@ -154,10 +158,16 @@ class Keeper:
     async def revoke(self, since: float = math.inf) -> None:
         """Revokes the lease. The time for that counts from `since`, if that is past."""
         self._connection.settle()
+        lock = None if self.is_lost() else self.sole_lock
         self.end()
         if self._is_owned:
             for cancel in self._cancels:
                 cancel()
+            # The next holder need not wait for the revocation, unless cells must vanish with the lock.
+            if lock and not self._connection.is_closing:
+                since, request = min(since, clock()), Request("DELETE", lock, {"lease": self.id}, lane="revocation")
+                with contextlib.suppress(QuoringError):
+                    await self._connection.call(request, min(RELEASE_SECONDS, self._connection.timeout / 2))
             # The lease ends by itself after its TTL, so a longer attempt would gain nothing.
             timeout = min(self._connection.timeout, max(self.ttl, MIN_REVOCATION_SECONDS)) - max(clock() - since, 0)
             try:

@@ -58,11 +58,16 @@ class AsyncLock:
     def _hold(self, token: int, keeper: Keeper) -> None:
         self.token = token
         """The fencing token, which is greater than that of every earlier holder."""
-        self.lease = keeper.id
-        """The id of the lock's lease, which may own cells as well."""
+        keeper.sole_lock = lock_path(self.name)
         self._keeper = keeper
         self._is_released = False
         keeper.run_beside(functools.partial(self._observe, token, keeper))
+
+    @property
+    def lease(self) -> str:
+        """The id of the lock's lease, which may own cells as well."""
+        self._keeper.sole_lock = None
+        return self._keeper.id
 
     @property
     def lost(self) -> bool:
@@ -81,7 +86,7 @@ class AsyncLock:
         # A repeat must reach the cluster, which alone knows the answer to the first call.
         if self.lost and idempotency_key is None:
             raise self._loss()
-        keeper, fence = self._keeper, ops.if_lock(self.name, self.lease, self.token)
+        keeper, fence = self._keeper, ops.if_lock(self.name, self._keeper.id, self.token)
         call = self._contender.data.txn(*items, fence, idempotency_key=idempotency_key)
         return await self._fenced(call, keeper, fence)
 
@@ -89,7 +94,7 @@ class AsyncLock:
         self, function: Callable[[AsyncTransaction], Awaitable[T]], *, timeout: Duration | None = None
     ) -> T:
         """Works as the client's `transact`, but applies nothing and raises `LockLost` unless the lock is still held."""
-        keeper, fence = self._keeper, ops.if_lock(self.name, self.lease, self.token)
+        keeper, fence = self._keeper, ops.if_lock(self.name, self._keeper.id, self.token)
 
         def fences() -> list[Condition]:
             if keeper.is_lost():

@@ -29,10 +29,14 @@ def json_request(method: str, path: str, data: Any) -> Request:
     return Request(method, path, body=body, headers={"Content-Type": "application/json"})
 
 
-def _keyed(request: Request, key: str | None) -> Request:
+def note_random_key(request: Request, key: str | None) -> None:
     # No other request can have a random key, so the node may skip the round that detects a reuse.
     if key is None:
         request.headers["Prefer"] = f"{STRICT}, random-key"
+
+
+def _keyed(request: Request, key: str | None) -> Request:
+    note_random_key(request, key)
     return request.keyed(key)
 
 

@@ -115,9 +115,18 @@ async fn a_guard_waits_fences_and_revokes_its_lease_when_dropped() {
     });
     assert_eq!(serde_json::to_value(fenced).unwrap(), expected);
     assert_eq!(tokio::spawn(async move { guard.lost().await }).await.unwrap(), Lost::Released);
-    until_requests(&log, 6).await;
+    until_requests(&log, 7).await;
     assert_eq!(lines(&log)[1..4], ["PUT /locks/l?lease=ab&wait=20s"; 3]);
-    assert_eq!(lines(&log)[5], "DELETE /leases/ab");
+    assert_eq!(lines(&log)[5..], ["DELETE /locks/l?lease=ab", "DELETE /leases/ab"]);
+}
+
+#[tokio::test]
+async fn a_lock_whose_lease_may_have_cells_ends_with_that_lease() {
+    let (server, log) = scripted(&[granted(), ok(json!({ "token": 7 })), ok("OK")]).await;
+    let guard = patient(&[&server]).try_lock("l", "me", MINUTE).await.unwrap();
+    assert_eq!(guard.lease().id(), "ab");
+    guard.release().await.unwrap();
+    assert_eq!(lines(&log)[2..], ["DELETE /leases/ab"]);
 }
 
 #[tokio::test]
