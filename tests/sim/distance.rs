@@ -54,7 +54,7 @@ fn leaders(world: &World) -> BTreeMap<GroupId, Option<(NodeIndex, u64)>> {
 }
 
 /// Waits until the cluster is whole, and no leader has changed for a while.
-fn rest(world: &mut World) -> Result<(), Failure> {
+pub(crate) fn rest(world: &mut World) -> Result<(), Failure> {
     let mut last = (BTreeMap::new(), world.now);
     let rests = |world: &World| {
         if world.is_healthy().is_err() || leaders(world) != last.0 {

@@ -69,6 +69,7 @@ mod repetition;
 mod replication;
 mod requests;
 mod restores;
+mod round_trips;
 mod row_checker;
 mod row_writers;
 mod run;
