@@ -2,8 +2,6 @@
 //! request into a plan, and its results into the response. The protocol is in
 //! [`crate::cluster::router::across::txn`].
 
-use std::sync::Arc;
-
 use quoring_api::{
     command::{IdempotencyKey, Timestamp},
     format::ClusterVersion,
@@ -12,7 +10,6 @@ use quoring_api::{
 };
 use quoring_core::{
     auth::DataRight,
-    ring::map::IndexedMap,
     shard::ranges::{Found, MAX_UNPREVIEWED_BYTES},
 };
 use serde::Serialize;
@@ -208,7 +205,8 @@ fn results(
 }
 
 /// Returns the folder in which a transaction claims its key. A folder within one shard needs no claim: that
-/// shard is the home of all the folder's transactions, so its records show a key that is used again.
+/// shard is the home of all the folder's transactions, so its records show a key that is used again. The same
+/// goes for a cluster with one shard.
 fn folder_of_claim<'t>(call: &Call, txn: &'t Txn) -> Option<&'t str> {
     let checked = txn.checks.iter().filter_map(|test| match test {
         Test::Cell(check) => Some(&*check.cell.row),
@@ -217,10 +215,10 @@ fn folder_of_claim<'t>(call: &Call, txn: &'t Txn) -> Option<&'t str> {
     let listed = txn.ranges().map(|(_, range)| txn_ranges::folder(range));
     let named = txn.then.iter().filter(|op| op.list().is_none()).map(TxnOp::row);
     let folder = claim_folder(call, checked.chain(named).chain(listed));
-    let is_in_one_shard =
-        |map: Arc<IndexedMap>| map.arcs_in(map.partitioner().arc_of_prefix(folder)).nth(1).is_none();
-    let needs_none =
-        !folder.is_empty() && !txn.has_leases() && call.backend().map().is_some_and(is_in_one_shard);
+    let needs_none = call.backend().map().is_some_and(|map| {
+        let is_in_one_shard = || map.arcs_in(map.partitioner().arc_of_prefix(folder)).nth(1).is_none();
+        map.shards.len() == 1 || (!folder.is_empty() && !txn.has_leases() && is_in_one_shard())
+    });
     (!needs_none).then_some(folder)
 }
 

@@ -148,6 +148,21 @@ async fn a_random_key_is_not_claimed_and_applies_once() {
 }
 
 #[tokio::test]
+async fn one_shard_needs_no_claim_and_knows_the_key_after_a_split() {
+    let server = Server::over(Model::new(Partitioner::Ordered, &[0])).await;
+    let send = async |ops: Value| {
+        let body = json!({ "then": ops }).to_string();
+        server.send("POST", "/txn", &[("idempotency-key", "k")], body.as_bytes()).await
+    };
+    let first = send(json!([add("0", 1), add("é", 1)])).await.ok();
+    assert_eq!(server.model.proposals(), 1);
+    send(json!([add("a", 5)])).await.problem(422);
+    server.model.part(1 << 63);
+    assert_eq!(send(json!([add("0", 1), add("é", 1)])).await.body, first.body);
+    assert_eq!(server.values().await, json!(["1", null, "1"]));
+}
+
+#[tokio::test]
 async fn a_put_can_keep_the_expiry_from_before_the_transaction() {
     let server = ordered().await;
     let keep = |key: &str| json!({ "op": "put", "key": key, "value": "new", "ttl": "keep" });
