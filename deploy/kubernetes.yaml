@@ -9,7 +9,7 @@ data:
     [cluster]
     name = "quoring"
     replication = 3
-    shards = 3
+    shards = 1              # faster transactions; it splits by itself when it must
     replace_after = "10m"   # longer than a volume takes to move to another machine
 
     [[node]]                # the file must have one; only `quoring up` uses it

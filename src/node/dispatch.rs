@@ -40,7 +40,7 @@ use crate::{
             },
             coordinator::{Admit, GetBootstrapState, RequestPromise},
             deltas::{GetPinned, MarkChanges, ReadInheritance, SummarizePin},
-            load::{ReadCounters, SampleRequests},
+            load::{ReadBusyTime, ReadCounters, SampleRequests},
             merge::{FillTarget, FreezeSource, FreezeWithFloor, StartTarget, WeighSource},
             monitoring::{AddEvents, ListEvents, ReadDebugReport, ReadHistory, ReadReport, ReadRoundTrips},
             names::{PrepareIndex, ReadIndexes},
@@ -180,6 +180,7 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         Introduce(_) => Ok(dns::introduce(roles)),
         AnnounceUrl(announced) => node.public_urls.record(&node.router, announced),
         FindOriginal(request) => Ok(clones::look(node, request).await == clones::Found::Original),
+        ReadBusyTime(_) => Ok(load::busy_ms(node)),
         ReadCounters(_) => Ok(load::readings(node)),
         SampleRequests(SampleRequests { group }) => replica(node, group)?.sample_requests().await,
         AwaitNews(request) => {

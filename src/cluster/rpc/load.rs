@@ -17,6 +17,7 @@ calls! {
     184 ReadCounters => Vec<(GroupId, Reading)>;
     185 GetLoad => Load;
     236 SampleRequests => Vec<Span>;
+    239 ReadBusyTime => u64;
 }
 
 leader_calls! {
@@ -32,6 +33,10 @@ pub struct ReadCounters;
 pub(crate) struct SampleRequests {
     pub(crate) group: GroupId,
 }
+
+/// Returns for how long a node's threads for requests have been busy since their start, on average, ms.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReadBusyTime;
 
 /// Returns the newest samples of the hottest shards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,8 +65,9 @@ mod tests {
             row(ReadCounters, "", &vec![(id, reading)], "01 | 03 | 04 05 06 07 | 01 08 | 01 09"),
             row(GetLoad { shards: 1, samples: 2 }, "01 02", &load, text),
             row(SampleRequests { group: id }, "03", &vec![(Position(1), Position(2))], "01 | 01 02"),
+            row(ReadBusyTime, "", &300, "ac02"),
         ];
-        assert_eq!(rows, [184, 185, 236]);
+        assert_eq!(rows, [184, 185, 236, 239]);
         assert_eq!(rows, METHODS, "a call without a row");
     }
 }

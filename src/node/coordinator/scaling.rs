@@ -7,7 +7,7 @@ use futures_util::future::{join_all, try_join_all};
 use quoring_api::{
     error::Error,
     format::ClusterVersion,
-    ids::{Epoch, GroupId},
+    ids::{Epoch, GroupId, NodeId},
 };
 use quoring_core::{
     coordinator::{
@@ -29,6 +29,7 @@ use super::{
 use crate::cluster::{
     replica::CoordinatorReplica,
     rpc::{
+        load::ReadBusyTime,
         merge::{MERGE_ROUND_TRIPS, MergeShards},
         shard::MeasureShard,
     },
@@ -37,7 +38,7 @@ use crate::cluster::{
 /// Interval between rounds while the map stays the same.
 const SCALING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time limit for weighing all shards of a small ring.
+/// Time limit for weighing all shards of a small ring, or for reading a busy time.
 const WEIGH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pieces of shards that one arc of the grid is merged from. Each has all records of its shard.
@@ -54,6 +55,11 @@ pub(super) async fn run(coordinator: Arc<Coordinator>, coordinators: Coordinator
         let term = coordinators.leader_term().filter(|_| scales);
         if term != last_term {
             (rest, last_term) = (Rest::default(), term);
+        }
+        if term.is_some()
+            && let Some((leader, busy_ms)) = busy_time_of_only_shard(&coordinator, &coordinators).await
+        {
+            rest.observe_busy_time(leader, busy_ms, now_ms());
         }
         let mut chosen = term.and_then(|_| choose(&coordinator, &coordinators, &mut rest, now_ms()));
         if let Some((_, Step::Split { .. })) = chosen {
@@ -99,6 +105,20 @@ fn choose(
     rest.observe(map, &observed, now_ms);
     rest.observe_heats(coordinator.heats.lock().clone());
     Some((map.epoch, scaling::next(&state, &observed, rest)?))
+}
+
+/// Returns the leader of a cluster's only shard, and its busy time. A leader of 0.4.0 does not tell it.
+async fn busy_time_of_only_shard(
+    coordinator: &Coordinator,
+    coordinators: &CoordinatorReplica,
+) -> Option<(NodeId, u64)> {
+    let leader = {
+        let state = coordinator.shared.state();
+        let map = state.map().filter(|map| split_size::has_one_shard(map) && map.workers.len() > 1)?;
+        observed(coordinator, &state, map, coordinators, Instant::now()).shards.values().next()?.leader?
+    };
+    let busy_ms = coordinator.node.router.call_worker(leader, &ReadBusyTime, Instant::now() + WEIGH_TIMEOUT);
+    Some((leader, busy_ms.await.ok()?))
 }
 
 /// Returns whether a shard is known to be too heavy for the merges that follow a cut at the grid.

@@ -8,7 +8,10 @@ use quoring_api::{
     partitioner::AnyPartitioner,
 };
 use quoring_core::coordinator::load::{LOAD_INTERVAL_MS, Reading};
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    runtime::Handle,
+    time::{Instant, sleep_until},
+};
 
 use crate::{
     cluster::{
@@ -25,6 +28,17 @@ const READING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns the counters of the shards on this node.
 pub(in crate::node) fn readings(node: &Node) -> Vec<(GroupId, Reading)> {
     ShardReplica::all(&node.host).iter().map(|group| (group.id(), replica::reading(group))).collect()
+}
+
+/// Answers [`ReadBusyTime`](crate::cluster::rpc::load::ReadBusyTime). The runtime measures by the machine's
+/// clock, which a simulation must not depend on.
+pub(in crate::node) fn busy_ms(node: &Node) -> u64 {
+    if node.links.is_simulated() {
+        return 0;
+    }
+    let metrics = Handle::current().metrics();
+    let busy: Duration = (0..metrics.num_workers()).map(|it| metrics.worker_total_busy_duration(it)).sum();
+    busy.as_millis() as u64 / metrics.num_workers() as u64
 }
 
 /// Reads the counters of all workers once in a round, as long as the node runs.

@@ -30,6 +30,12 @@ pub(super) struct Phase {
     pub(super) splits_left: usize,
 }
 
+/// Returns whether a cluster has begun with one shard, and still has only that. Its first split makes
+/// transactions slower, so it has no first phase.
+pub fn has_one_shard(map: &ClusterMap) -> bool {
+    map.settings.shards == 1 && map.shards.len() == 1
+}
+
 /// Returns the present phase; `None` if no shard splits for its size. Any `split_size` but the default is one
 /// phase for ever. Workers count by the map, so a failure changes nothing.
 pub(super) fn phase(map: &ClusterMap) -> Option<Phase> {
@@ -37,7 +43,8 @@ pub(super) fn phase(map: &ClusterMap) -> Option<Phase> {
     let is_phased = map.settings.scales() && last_bytes == Settings::PHASED_SPLIT_SIZE_BYTES;
     let workers = map.workers.values().filter(|worker| !worker.draining).count();
     let early = EARLY_PHASES.map(|(each, bytes)| ((each * workers).min(MAX_SHARDS), bytes));
-    let mut phases = early.into_iter().filter(|_| is_phased).chain([(MAX_SHARDS, last_bytes)]);
+    let early = early.into_iter().skip(has_one_shard(map).into());
+    let mut phases = early.filter(|_| is_phased).chain([(MAX_SHARDS, last_bytes)]);
     let (end, split_bytes) = phases.find(|(end, bytes)| shards < *end && *bytes > 0)?;
     Some(Phase { split_bytes, splits_left: end - shards })
 }

@@ -191,6 +191,10 @@ impl Links {
         self.me.load_full()
     }
 
+    pub(crate) fn is_simulated(&self) -> bool {
+        matches!(self.transport, Transport::Simulated(_))
+    }
+
     /// Returns the active cluster version, as far as this node knows.
     pub fn cluster_version(&self) -> Option<ClusterVersion> {
         Some(self.cluster_version.load(Ordering::Relaxed)).filter(|known| *known > 0).map(ClusterVersion)

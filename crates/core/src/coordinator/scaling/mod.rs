@@ -11,6 +11,7 @@ mod heat;
 mod manual;
 mod policy;
 mod rest;
+mod saturation;
 #[cfg(test)]
 mod tests;
 

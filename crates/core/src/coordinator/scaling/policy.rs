@@ -6,6 +6,9 @@
 //! - Ordered rows, and the rows of folders, may all be in one arc. Their largest shard is halved by its data,
 //!   until each worker can lead a shard that is not small.
 //! - Under `folders`, a shard with far more than a worker's share of the load is cut into about such shares.
+//! - A cluster that has begun with one shard keeps it while every worker has a copy, and its leader is not
+//!   saturated. Further shards would only divide the batches, and cause two-phase commits. The goal stays the
+//!   same, so no cluster merges back to one shard.
 //! - Small neighbors are merged while there are more shards than the goal, unless one of them is warm.
 //!
 //! With the same workers, data and load, the steps end, and no merge is undone:
@@ -138,7 +141,15 @@ impl<'s> Scaler<'s> {
 
     fn may_split_any(&self) -> bool {
         let splitting = self.parts.iter().filter(|part| !part.shard.initialized).count();
-        splitting < plan::Policy::default().splits_max && self.parts.len() < MAX_SHARDS
+        splitting < plan::Policy::default().splits_max
+            && self.parts.len() < MAX_SHARDS
+            && !self.keeps_one_shard()
+    }
+
+    fn keeps_one_shard(&self) -> bool {
+        split_size::has_one_shard(self.map)
+            && self.workers <= self.map.settings.replication as usize
+            && !self.rest.saturation.is_reached()
     }
 
     fn hot_shards(&self) -> Option<Vec<(GroupId, usize)>> {

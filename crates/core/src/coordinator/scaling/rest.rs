@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quoring_api::ids::{Epoch, GroupId, NodeId};
 
-use super::Heats;
+use super::{
+    Heats,
+    saturation::{Reading, Saturation},
+};
 use crate::{
     config::Settings,
     coordinator::{
@@ -40,6 +43,7 @@ pub struct Rest {
     /// Until when the shards count as too heavy for merges.
     heavy_until_ms: u64,
     pub(super) heats: Heats,
+    pub(super) saturation: Saturation,
 }
 
 impl Rest {
@@ -68,6 +72,13 @@ impl Rest {
     /// Notes the present load of the shards.
     pub fn observe_heats(&mut self, heats: Heats) {
         self.heats = heats;
+    }
+
+    /// Notes for how long the threads of the only shard's leader have been busy since their start, on
+    /// average. It is not for programs.
+    #[doc(hidden)]
+    pub fn observe_busy_time(&mut self, leader: NodeId, busy_ms: u64, now_ms: u64) {
+        self.saturation.record(Reading { leader, at_ms: now_ms, busy_ms });
     }
 
     /// Notes that a step for a shard has failed. A failed merge may have held requests, so the pause before

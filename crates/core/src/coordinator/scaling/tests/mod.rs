@@ -1,6 +1,7 @@
 //! The policy on a cluster in memory, with the real state machine and planner. Its shards follow the map at
 //! once, and its data is spread evenly over one arc.
 
+mod one_shard;
 mod under_load;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -396,6 +397,7 @@ fn the_changes_of_an_operator_stay_until_the_setting_is_turned_off() {
 #[test]
 fn no_half_of_a_manual_split_is_merged_with_its_other_neighbor() {
     let mut cluster = Cluster::with(Settings { shards: 1, ..Settings::default() }, 3, 16 * MIB);
+    cluster.work(100, 61);
     cluster.settle();
     cluster.remove(1);
     let at = Position(cluster.starts()[1].0 - 1);
@@ -478,7 +480,8 @@ proptest! {
             let (count, workers) = (cluster.starts().len(), cluster.map().workers.len());
             let goal = workers.max(shards as usize);
             prop_assert!(chosen.iter().all(|at| cluster.map().shards.contains_key(at)));
-            if !is_ordered && !was_merged {
+            let keeps_one = shards == 1 && count == 1 && workers <= 3;
+            if !is_ordered && !was_merged && !keeps_one {
                 prop_assert!(count >= goal, "{count} shards for a goal of {goal}");
                 prop_assert!(count != workers || cluster.leaders() == workers);
                 if chosen.is_empty() && cluster.bytes <= 4 * MIB {

@@ -67,6 +67,18 @@ impl Cluster {
 }
 
 #[test]
+fn the_only_shard_is_cut_for_its_load_only_if_its_leader_is_saturated() {
+    let settings = Settings { shards: 1, ..cluster(3).map().settings.clone() };
+    let mut cluster = Cluster::with(settings, 3, MIB);
+    let load = requests(|request| format!("users/{request}"));
+    cluster.serve(&load, ROUNDS);
+    assert_eq!(cluster.starts().len(), 1);
+    cluster.work(100, 61);
+    cluster.serve(&load, ROUNDS);
+    assert_eq!(cluster.starts().len(), 3);
+}
+
+#[test]
 fn one_hot_folder_spreads_over_all_workers_and_is_merged_when_it_has_cooled() {
     for workers in [2, 3, 5, 9] {
         let (mut cluster, load) = (cluster(workers), requests(|request| format!("users/{request}")));
