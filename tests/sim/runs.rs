@@ -312,7 +312,7 @@ fn keyspaces_under_faults() {
             2 => {
                 let mut faults = fault_kinds::with_skew_and_corruption();
                 faults.extend([Fault::MuteToLeader, Fault::SlowFollower, Fault::SmallDisk, Fault::FullDisk]);
-                Plan { spec: Spec { spares: 1, ..spec }, faults, clones: 1, ..plan }
+                Plan { spec: Spec { spares: 1, ..spec }, faults, clones: 1, off_ms: WRONG_OFF_MS, ..plan }
             }
             _ => Plan {
                 spec: Spec { both_roles: true, workers: 1, ..spec },
