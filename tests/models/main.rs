@@ -8,6 +8,7 @@
 
 mod bootstrap;
 mod changes;
+mod early_answers;
 mod elections;
 mod explore;
 mod keyspaces;
