@@ -9,9 +9,10 @@ mod proxy;
 mod rows;
 mod table;
 
-use std::{fs, iter, path::Path, process::Command};
+use std::{fs, iter, panic::resume_unwind, path::Path, process::Command, thread};
 
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
 use self::{
     network::Cluster,
@@ -36,13 +37,14 @@ pub(crate) fn measure(options: &Options, etcd: &Path, versions: &Value) -> Resul
     }
     let (keys, path) = (options.few_keys, options.json.clone().unwrap_or_else(|| "apart-bench.json".into()));
     let mut all = Vec::new();
-    for rows in rows.chunk_by(|one, next| (one.network, one.in_folders) == (next.network, next.in_folders)) {
+    let shape = |row: &Row| (row.network, row.in_folders, row.shards);
+    for rows in rows.chunk_by(|one, next| shape(one) == shape(next)) {
         let (network, settings) = (rows[0].network, if rows[0].in_folders { FOLDERS } else { "" });
         eprintln!("round trips of {:?}, syncs {:?} longer: starting", network.round_trip, network.sync);
         let mut clusters = vec![("etcd", network.etcd(etcd, &options.dir)?)];
         let others = options.against.iter().map(|other| (other.as_str(), other.into()));
         for (name, program) in iter::once(("Quoring", binary())).chain(others) {
-            clusters.push((name, network.quoring(&program, &options.dir, settings)?));
+            clusters.push((name, network.quoring(&program, &options.dir, rows[0].shards, settings)?));
         }
         let count = format!("--keys={keys}");
         let load: Vec<_> =
@@ -104,11 +106,26 @@ fn turn(options: &Options, row: &Row, cluster: &Cluster, seed: usize) -> Result<
     } else {
         members.words()
     };
-    let words: Vec<_> = words.iter().map(String::as_str).chain(row.layout()).collect();
-    let mut run = bench_at(None, &servers, members.dir(), &words)?["run"].take();
+    let words: Vec<_> =
+        words.iter().map(String::as_str).chain(row.layout()).chain(row.flags.iter().copied()).collect();
+    let mut run = thread::scope(|scope| {
+        let puts = row.is_beside_puts.then(|| scope.spawn(|| put_beside(options, &servers, &words)));
+        let run = bench_at(None, &servers, members.dir(), &words)?["run"].take();
+        puts.map_or(Ok(()), |puts| puts.join().unwrap_or_else(|panic| resume_unwind(panic)))?;
+        Ok::<_, Error>(run)
+    })?;
     // A client begins an operation whenever it completes one. A run's own rate also counts the time in which
     // the last ones finish, which would make the system with the longer latency seem slower than it is.
     let ops = run["total"]["ops"].as_f64().unwrap_or_default();
     run[RATE] = (ops / duration(&options.duration)?.as_secs_f64()).into();
     Ok(run)
+}
+
+/// Makes puts with the flags of another load. They get another seed, or both would draw the same keys in
+/// step.
+fn put_beside(options: &Options, servers: &[String], words: &[&str]) -> Result<(), String> {
+    let flags = words.iter().copied().filter(|word| word.starts_with("--") && !word.starts_with("--seed="));
+    let words: Vec<_> = ["put", "--seed=1000000"].into_iter().chain(flags).collect();
+    let dir = TempDir::new_in(&options.dir).map_err(|error| error.to_string())?;
+    bench_at(None, servers, dir.path(), &words).map(drop).map_err(|error| error.to_string())
 }

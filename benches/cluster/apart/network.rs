@@ -23,10 +23,10 @@ use crate::{
     systems::{free_port_list, pause},
 };
 
-/// The members of a cluster. Quoring has as many shards.
+/// The members of a cluster.
 const MEMBERS: usize = 3;
 
-/// Timeout for each node of Quoring to lead a shard.
+/// Timeout for the shards of Quoring to have different leaders.
 const LEAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The system calls at which strace stops a member. Only the syncs are delayed. But strace stops a new thread
@@ -47,6 +47,7 @@ pub(super) struct Network {
 /// A running cluster. The order of the fields makes the members end first.
 pub(super) struct Cluster {
     pub(super) members: Members,
+    shards: usize,
     _proxies: Vec<Proxy>,
     _dir: TempDir,
 }
@@ -57,19 +58,22 @@ impl Network {
         let dir = TempDir::new_in(parent)?;
         let (ports, proxies) = self.ports()?;
         let members = etcd::start_at(&|| self.command(program), dir.path(), &ports)?;
-        Ok(Cluster { members, _proxies: proxies, _dir: dir })
+        Ok(Cluster { members, shards: 1, _proxies: proxies, _dir: dir })
     }
 
     /// Starts nodes of `quoring serve` in a new directory below `parent`, with more lines of `[cluster]`.
-    pub(super) fn quoring(self, program: &Path, parent: &Path, settings: &str) -> Result<Cluster, Error> {
+    pub(super) fn quoring(
+        self,
+        program: &Path,
+        parent: &Path,
+        shards: usize,
+        settings: &str,
+    ) -> Result<Cluster, Error> {
         let dir = TempDir::new_in(parent)?;
         let (ports, proxies) = self.ports()?;
         let config = dir.path().join("cluster.toml");
         let fixed = "replication = 3\nauto_shards = false\nsplit_size = \"0B\"";
-        fs::write(
-            &config,
-            format!("[cluster]\nname = \"bench\"\nshards = {MEMBERS}\n{fixed}\n{settings}\n"),
-        )?;
+        fs::write(&config, format!("[cluster]\nname = \"bench\"\nshards = {shards}\n{fixed}\n{settings}\n"))?;
         let addresses: Vec<_> = ports.iter().map(|ports| format!("127.0.0.1:{}", ports.advertised)).collect();
         // This is what `quoring up` gives each node.
         let threads = (std::thread::available_parallelism()?.get() / MEMBERS).max(1);
@@ -87,7 +91,7 @@ impl Network {
         };
         let commands = listening.iter().zip(&addresses).map(command).collect();
         let members = Members::start(SERVE, dir.path(), &listening, commands)?;
-        let cluster = Cluster { members, _proxies: proxies, _dir: dir };
+        let cluster = Cluster { members, shards, _proxies: proxies, _dir: dir };
         cluster.until_each_leads()?;
         Ok(cluster)
     }
@@ -126,12 +130,14 @@ impl Network {
 }
 
 impl Cluster {
-    /// Waits until each node of Quoring leads a shard, and thus exactly one.
+    /// Waits until each shard of Quoring has a leader of its own.
     pub(super) fn until_each_leads(&self) -> Result<(), Error> {
         let begun = Instant::now();
-        while !self.members.nodes().iter().all(|node| leads(node.port).unwrap_or(false)) {
+        while self.members.nodes().iter().filter(|node| leads(node.port).unwrap_or(false)).count()
+            < self.shards
+        {
             if begun.elapsed() > LEAD_TIMEOUT {
-                return Err(format!("a node leads no shard after {LEAD_TIMEOUT:?}").into());
+                return Err(format!("a shard has no leader of its own after {LEAD_TIMEOUT:?}").into());
             }
             pause();
         }

@@ -99,6 +99,10 @@ pub(in crate::cli) struct Bench {
     /// Send 'Prefer: timing' with each request to Quoring, to measure what that costs
     #[arg(long)]
     prefer_timing: bool,
+    /// Send transactions to Quoring without 'Prefer: random-key', as a program with its own idempotency keys
+    /// does
+    #[arg(long, conflicts_with = "client")]
+    own_keys: bool,
     /// The client that sends single gets and puts, the txn workload and functions to Quoring
     #[arg(long, value_enum, default_value = "plain", conflicts_with = "prefer_timing")]
     client: ClientKind,
@@ -126,6 +130,9 @@ pub(in crate::cli) struct Bench {
     /// Writes per operation of the batch workload; a value above 100 also applies to --load
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     batch_ops: usize,
+    /// Keys per operation of the txn workload; with --layout folders, only the first two share a folder
+    #[arg(long, value_name = "COUNT", default_value_t = 2)]
+    txn_keys: usize,
     /// Write all keys first
     #[arg(long)]
     load: bool,
@@ -173,7 +180,13 @@ impl Bench {
         check_range("--connections", self.connections, 1, MAX_SESSIONS)?;
         check_range("--multiplex", self.multiplex, 1, MAX_SESSIONS)?;
         check_range("--connections times --multiplex", self.connections * self.multiplex, 1, MAX_SESSIONS)?;
-        check_range("--keys", self.keys, if workload.mix.txn > 0 { 2 } else { 1 }, MAX_KEYS)?;
+        check_range("--txn-keys", self.txn_keys, 2, MAX_CONSUL_TXN_OPS)?;
+        check_range(
+            "--keys",
+            self.keys,
+            if workload.mix.txn > 0 { self.txn_keys as u64 } else { 1 },
+            MAX_KEYS,
+        )?;
         check_range("--value-bytes", self.value_bytes, 0, MAX_BATCH_BYTES)?;
         check_range("--batch-ops", self.batch_ops, 1, MAX_BATCH_OPS)?;
         let threads = self.threads.unwrap_or((cpus / 4).max(1));
@@ -243,6 +256,7 @@ impl Bench {
             tls: tls.map(|tls| TlsClient(Arc::new(tls))),
             token,
             prefers_timing: self.prefer_timing,
+            has_own_keys: self.own_keys,
             client: self.client,
             connections: self.connections,
             multiplex: self.multiplex,
@@ -252,6 +266,7 @@ impl Bench {
             layout: self.layout,
             value_bytes: self.value_bytes,
             batch_ops: self.batch_ops,
+            txn_keys: self.txn_keys,
             load: self.load,
             duration: self.duration,
             warmup: self.warmup,

@@ -61,6 +61,8 @@ pub(crate) struct BenchPlan {
     pub(crate) token: Option<Secret>,
     /// Whether requests to Quoring have `Prefer: timing`.
     pub(crate) prefers_timing: bool,
+    /// Whether transactions lack `Prefer: random-key`.
+    pub(crate) has_own_keys: bool,
     pub(crate) client: ClientKind,
     pub(crate) connections: usize,
     /// Operations in flight on each connection.
@@ -74,6 +76,7 @@ pub(crate) struct BenchPlan {
     pub(crate) layout: Layout,
     pub(crate) value_bytes: usize,
     pub(crate) batch_ops: usize,
+    pub(crate) txn_keys: usize,
     pub(crate) load: bool,
     pub(crate) duration: Duration,
     pub(crate) warmup: Duration,

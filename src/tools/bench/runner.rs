@@ -84,7 +84,7 @@ pub(crate) fn run(
     if !ledger.is_empty() {
         event_loop()?.block_on(ledger.open(&mut drivers(plan, 0)[0]))?;
     }
-    let run_state = RunState::new(values, plan.batch_ops, plan.keys, plan.ops, ledger);
+    let run_state = RunState::new(values, plan, ledger);
     let key_chooser = KeyChooser::new(plan.workload.distribution, plan.keys);
     let thread_stats: Vec<_> = (0..plan.threads).map(|_| Mutex::new(Stats::new())).collect();
     let (start_sender, started) = watch::channel(None);
@@ -280,6 +280,7 @@ fn drivers(plan: &BenchPlan, connection: usize) -> Vec<Driver> {
                 plan.tls(),
                 plan.token.clone(),
                 plan.prefers_timing,
+                plan.has_own_keys,
                 plan.timeout,
             )]
         }

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use quoring_api::{command::MAX_BATCH_BYTES, error::Outcome};
 
 use super::{
+    BenchPlan,
     data::{FIRST_ACCOUNT, Values},
     driver::{Driver, Function},
     ledger::Ledger,
@@ -38,6 +39,7 @@ const FAILURE_BACKOFF: Duration = Duration::from_millis(10);
 pub(super) struct RunState {
     pub(super) values: Values,
     pub(super) batch_ops: usize,
+    txn_keys: usize,
     /// Number of keys that the load phase writes.
     pub(super) keys: u64,
     /// The next key that the load phase writes.
@@ -54,10 +56,12 @@ pub(super) struct RunState {
 }
 
 impl RunState {
-    pub(super) fn new(values: Values, batch_ops: usize, keys: u64, ops: Option<u64>, ledger: Ledger) -> Self {
+    pub(super) fn new(values: Values, plan: &BenchPlan, ledger: Ledger) -> Self {
+        let BenchPlan { batch_ops, txn_keys, keys, ops, .. } = *plan;
         Self {
             values,
             batch_ops,
+            txn_keys,
             keys,
             next_load_key: AtomicU64::new(0),
             loaded: AtomicU64::new(0),
@@ -240,8 +244,17 @@ impl<'c> Session<'c> {
             Op::List(key) => self.driver.list(key, "name").await,
             Op::RingList(key) => self.driver.list(key, "ring").await,
             Op::Txn(one, other) => {
-                let second = run_state.values.get(self.generator.random_index(run_state.values.count()));
-                self.driver.put_both([(one, value), (other, second)]).await
+                let mut cells = vec![(one, value)];
+                let mut key = other;
+                while cells.len() < run_state.txn_keys {
+                    // An etcd transaction must not write a key twice.
+                    while cells.iter().any(|(taken, _)| *taken == key) {
+                        key = self.generator.key(run_state.keys);
+                    }
+                    let value = self.generator.random_index(run_state.values.count());
+                    cells.push((key, run_state.values.get(value)));
+                }
+                self.driver.put_all(&cells).await
             }
             Op::Transfer { from, to } => self.add(&[(from, -1), (to, 1)]).await,
             Op::Increment => self.add(&[(0, 1)]).await,

@@ -118,7 +118,7 @@ pub(crate) enum Preset {
     List,
     /// The same in ring order; etcd lists by name
     RingList,
-    /// Transactions that write two existing keys, uniform
+    /// Transactions that write two existing keys, or --txn-keys, uniform
     Txn,
     /// Transfers among 10 accounts, whose balances are checked afterwards; etcd reads and compares
     Transfer,

@@ -217,8 +217,8 @@ impl Etcd {
     }
 
     /// Writes two values in one transaction, whatever their size.
-    pub(super) async fn put_both(&mut self, cells: [(u64, &str); 2]) -> Result<Success, Failure> {
-        let ops = cells.map(|(key, value)| self.put_op(key, value)).into();
+    pub(super) async fn put_all(&mut self, cells: &[(u64, &str)]) -> Result<Success, Failure> {
+        let ops = cells.iter().map(|(key, value)| self.put_op(*key, value)).collect();
         Ok(counted(self.apply(ops, Outcome::Unknown).await?.len()))
     }
 

@@ -40,6 +40,8 @@ pub(super) struct Http {
     tls: Option<Arc<ClientConfig>>,
     token: Option<Secret>,
     pub(super) prefers_timing: bool,
+    /// Whether the idempotency keys count as those of a program, which need not be random.
+    pub(super) has_own_keys: bool,
     pub(super) layout: Layout,
     request: Vec<u8>,
     /// The body of a batch, built before its length is known.
@@ -136,6 +138,7 @@ impl Http {
             tls,
             token,
             prefers_timing: false,
+            has_own_keys: false,
             layout: Layout::Flat,
             request: Vec::with_capacity(1024),
             payload: Vec::new(),
@@ -279,8 +282,9 @@ impl Http {
             body.len()
         );
         if effect == Effect::Writes {
+            let random = if self.has_own_keys { "" } else { ", random-key" };
             // Writing to a String does not fail.
-            let _ = write!(head, ", random-key\r\nidempotency-key: {}", rand::random::<u128>());
+            let _ = write!(head, "{random}\r\nidempotency-key: {}", rand::random::<u128>());
         }
         head.push_str("\r\n");
         self.begin(head.as_bytes());
@@ -566,7 +570,7 @@ mod tests {
         http.layout = Layout::Folders;
         http.put(17, b"v").await.unwrap();
         http.list(17, "name").await.unwrap();
-        http.put_both([(17, "a"), (18, "b")]).await.unwrap();
+        http.put_all(&[(17, "a"), (18, "b")]).await.unwrap();
         let asked = served.await.unwrap();
         for part in ["PUT /kv/k00000000001/7 ", "?prefix=k00000000001/&", r#""key":"k00000000001/8""#] {
             assert!(asked.contains(part), "{part}: {asked}");

@@ -34,10 +34,10 @@ struct Found {
 
 impl Http {
     /// Writes two values in one transaction.
-    pub(super) async fn put_both(&mut self, cells: [(u64, &str); 2]) -> Result<Success, Failure> {
-        let puts = cells.map(|(key, value)| self.put_op(key, value, ""));
+    pub(super) async fn put_all(&mut self, cells: &[(u64, &str)]) -> Result<Success, Failure> {
+        let puts: Vec<_> = cells.iter().map(|(key, value)| self.put_op(*key, value, "")).collect();
         self.txn(&[], &puts, Effect::Writes).await?;
-        Ok(Success { absent: false, cells: 2 })
+        Ok(Success { absent: false, cells: cells.len() as u64 })
     }
 
     /// Adds amounts to keys, unless a number would become negative. Only several keys need a transaction.

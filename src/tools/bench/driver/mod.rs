@@ -59,10 +59,11 @@ impl Driver {
         tls: Option<Arc<ClientConfig>>,
         token: Option<Secret>,
         prefers_timing: bool,
+        has_own_keys: bool,
         timeout: Duration,
     ) -> Self {
         let mut http = Box::new(Http::new(servers, at, tls, token));
-        http.prefers_timing = prefers_timing;
+        (http.prefers_timing, http.has_own_keys) = (prefers_timing, has_own_keys);
         Self::new(Protocol::Quoring(http), timeout)
     }
 
@@ -178,17 +179,17 @@ impl Driver {
         timeout(self.timeout, list).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::None)))
     }
 
-    /// Writes two different keys in one transaction.
-    pub(super) async fn put_both(&mut self, cells: [(u64, &str); 2]) -> Result<Success, Failure> {
+    /// Writes different keys in one transaction.
+    pub(super) async fn put_all(&mut self, cells: &[(u64, &str)]) -> Result<Success, Failure> {
         if let Some(client) = &self.rust_client {
-            return Box::pin(rust_client::put_both(client, self.layout, cells)).await;
+            return Box::pin(rust_client::put_all(client, self.layout, cells)).await;
         }
         let txn = async {
             match &mut self.protocol {
-                Protocol::Quoring(http) => http.put_both(cells).await,
-                Protocol::Etcd(etcd) => etcd.put_both(cells).await,
-                Protocol::ZooKeeper(zookeeper) => zookeeper.batch(cells.into_iter()).await,
-                Protocol::Consul(consul) => consul.batch(cells.into_iter()).await,
+                Protocol::Quoring(http) => http.put_all(cells).await,
+                Protocol::Etcd(etcd) => etcd.put_all(cells).await,
+                Protocol::ZooKeeper(zookeeper) => zookeeper.batch(cells.iter().copied()).await,
+                Protocol::Consul(consul) => consul.batch(cells.iter().copied()).await,
             }
         };
         timeout(self.timeout, txn).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::Unknown)))

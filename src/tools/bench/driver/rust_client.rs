@@ -48,15 +48,16 @@ pub(super) async fn put(client: &Client, key: &str, value: &str) -> Result<Succe
     written.map(|_| Success::default()).map_err(|error| failure(&error))
 }
 
-pub(super) async fn put_both(
+pub(super) async fn put_all(
     client: &Client,
     layout: Layout,
-    cells: [(u64, &str); 2],
+    cells: &[(u64, &str)],
 ) -> Result<Success, Failure> {
-    let [one, other] =
-        cells.map(|(key, value)| BatchOp::put(Key::Flat(&layout.key_name(key)), value.to_owned().into()));
-    client.transact(&Transaction::new().then(one).then(other)).await.map_err(|error| failure(&error))?;
-    Ok(Success { absent: false, cells: 2 })
+    let put =
+        |&(key, value): &(u64, &str)| BatchOp::put(Key::Flat(&layout.key_name(key)), value.to_owned().into());
+    let txn = cells.iter().map(put).fold(Transaction::new(), Transaction::then);
+    client.transact(&txn).await.map_err(|error| failure(&error))?;
+    Ok(Success { absent: false, cells: cells.len() as u64 })
 }
 
 pub(super) async fn run(client: &Client, layout: Layout, function: Function<'_>) -> Result<Success, Failure> {
