@@ -16,11 +16,19 @@ use tokio::sync::oneshot;
 use crate::{
     codec::entry::{self, ENTRY_OVERHEAD_BYTES},
     error::StoreError,
-    log::{Logs, deferred, group::LogGroup, op::Completion, read},
+    log::{
+        Logs, deferred,
+        group::LogGroup,
+        op::{Completion, OnSynced},
+        read,
+    },
     state::engine::Data,
     types::{Entry, LogId, TypeConfig, Vote},
     version::READS_AHEAD,
 };
+
+/// Sees the entries of each append before they are stored, and may ask to be told of their sync.
+type AppendObserver = Arc<dyn Fn(&[Entry]) -> Option<OnSynced> + Send + Sync>;
 
 /// One group's log. Clones share the same log; only one of them may write.
 #[derive(Clone)]
@@ -29,11 +37,12 @@ pub struct RaftLog {
     data: Arc<Data>,
     group: Arc<LogGroup>,
     defers_commands: bool,
+    observer: Option<AppendObserver>,
 }
 
 impl RaftLog {
     pub(crate) fn new(logs: Arc<Logs>, data: Arc<Data>, group: Arc<LogGroup>) -> RaftLog {
-        RaftLog { logs, data, group, defers_commands: false }
+        RaftLog { logs, data, group, defers_commands: false, observer: None }
     }
 
     /// Lets `entries_stream` leave the commands in the log, where [`crate::StateMachine`] reads them. No
@@ -41,6 +50,13 @@ impl RaftLog {
     #[doc(hidden)]
     pub fn deferring_commands(self) -> RaftLog {
         RaftLog { defers_commands: READS_AHEAD, ..self }
+    }
+
+    /// Shows all appends to an observer, because openraft tells a proposer no index before the commit. This
+    /// is not for programs.
+    #[doc(hidden)]
+    pub fn observed_by(self, observer: AppendObserver) -> RaftLog {
+        RaftLog { observer: Some(observer), ..self }
     }
 
     /// The group's number.
@@ -174,10 +190,12 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = encode_all(entries.into_iter().collect());
+        let entries: Vec<Entry> = entries.into_iter().collect();
+        let on_synced = self.observer.as_ref().and_then(|observer| observer(&entries));
+        let entries = encode_all(entries);
         let bytes = entries.iter().map(|(_, bytes)| bytes.len()).sum();
         let permit = self.logs.writer.reserve(bytes).await?;
-        Ok(self.group.append(&self.logs.writer, entries, permit, Completion::Flushed(callback))?)
+        Ok(self.group.append(&self.logs.writer, entries, permit, Completion::Flushed(callback, on_synced))?)
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {

@@ -27,7 +27,10 @@ use super::{
 };
 use crate::{
     cluster::{
-        consensus::host::Host,
+        consensus::{
+            early::{NOTICE, Notice},
+            host::Host,
+        },
         peer::{Conn, ConnectionClass, Handler, Identity, Peer, Reply},
         replica::{describe_copy, local, news},
         router::LocalService,
@@ -51,8 +54,8 @@ use crate::{
             recovery::{DiscardLog, GiveUp, Inspect, Reach},
             settings::GetSupported,
             shard::{
-                self, FindSplitPoint, MeasureShard, NeedsReplica, ReportFullReplicas, ResetTime, ShardQuery,
-                TransferLeadership,
+                self, FindSplitPoint, MeasureShard, NeedsReplica, RelayedWrite, ReportFullReplicas,
+                ResetTime, ShardQuery, TransferLeadership,
             },
             verify::{DescribeCopy, FenceReplica, HashReplica, PinReplicas, ReadCopy},
             watch::AwaitNews,
@@ -92,7 +95,12 @@ impl Handler for Dispatcher {
             return;
         }
         let Some(roles) = self.roles() else { return reply.busy() };
-        if matches!(method, shard::TIMED_WRITE | shard::TIMED_QUERY) {
+        if method == NOTICE {
+            let Some(notice) = Notice::decode(&body) else { return };
+            let leader = from.clone();
+            tokio::spawn(async move { roles.node.router.answer_early(leader, notice).await });
+            reply.send(Bytes::new());
+        } else if matches!(method, shard::TIMED_WRITE | shard::TIMED_RELAYED_WRITE | shard::TIMED_QUERY) {
             tokio::spawn(async move {
                 let answer = handle_timed(&roles, method, body, &mut reply).await;
                 reply.send(answer);
@@ -131,7 +139,14 @@ async fn handle(roles: &Roles, method: u8, body: Bytes, reply: &mut Reply) -> Re
         shard::WRITE | shard::TIMED_WRITE => {
             let _forwarded = node.forwarded.begin()?;
             let (group, deadline, command) = shard::decode_write(body)?;
-            local::write(node.router.replica(group, node.epoch())?, command, deadline).await
+            let caller = || node.router.has_early_answers().then(|| reply.call());
+            local::write_for(node.router.replica(group, node.epoch())?, command, caller, deadline).await
+        }
+        shard::RELAYED_WRITE | shard::TIMED_RELAYED_WRITE => {
+            let (_forwarded, mut body) = (node.forwarded.begin()?, body);
+            let write = RelayedWrite::take(&mut body)?;
+            let (group, deadline, command) = shard::decode_write(body)?;
+            Box::pin(node.router.relay_write(group, write, &command, deadline)).await
         }
         shard::QUERY | shard::TIMED_QUERY => {
             let _forwarded = node.forwarded.begin()?;

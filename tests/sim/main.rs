@@ -33,6 +33,7 @@ mod damage;
 mod disk;
 mod distance;
 mod duplicates;
+mod early_answers;
 mod failover;
 mod fault_kinds;
 mod faults;

@@ -29,7 +29,7 @@ use super::{
     regions::Regions,
     requests::{cell, command, run_on, spawn_on, wait_for},
     rng,
-    scenario::{FOR_GOOD_MS, leader, play, violation},
+    scenario::{FOR_GOOD_MS, leader, play, violation, write},
     transactions::requests::{position, transact},
     world::{Failure, Spec, World},
 };
@@ -63,7 +63,13 @@ fn on_stage(test: &str, scenario: impl Fn(&mut Stage<'_>) -> Result<(), Failure>
         rest(world)?;
         let shards: Vec<_> = world.map().unwrap().shards.values().map(|shard| shard.group).collect();
         let leaders = shards.iter().map(|shard| leader(world, *shard)).collect::<Result<_, _>>()?;
-        scenario(&mut Stage { world, rng: rng(seed, "names", 0), shards, leaders })
+        let mut stage = Stage { world, rng: rng(seed, "names", 0), shards, leaders };
+        // A leader learns from its first entry that its rounds are long.
+        for shard in [A, B, C] {
+            let row = stage.row(shard);
+            write(stage.world, stage.leaders[shard], &row, 1)?;
+        }
+        scenario(&mut stage)
     });
 }
 
@@ -162,11 +168,11 @@ async fn release(router: Router, holder: Contender, deadline: Instant) -> Result
 #[test]
 fn cells_and_transactions() {
     on_stage("round trips of cells", |stage| {
-        assert_eq!(stage.counts(|it| Ok(it.row(C)), put)?, [2, 2, 1]);
+        assert_eq!(stage.counts(|it| Ok(it.row(C)), put)?, [1, 1, 1]);
         assert_eq!(stage.counts(|it| Ok(it.row(C)), get)?, [1, 1, 1]);
-        assert_eq!(stage.counts(|it| Ok([C, C].map(|shard| it.row(shard)).into()), put_all)?, [2, 2, 1]);
-        assert_eq!(stage.counts(|it| Ok([B, C].map(|shard| it.row(shard)).into()), put_all)?, [4, 3, 3]);
-        assert_eq!(stage.counts(|it| Ok([A, B, C].map(|shard| it.row(shard)).into()), put_all)?, [4, 4, 3]);
+        assert_eq!(stage.counts(|it| Ok([C, C].map(|shard| it.row(shard)).into()), put_all)?, [1, 1, 1]);
+        assert_eq!(stage.counts(|it| Ok([B, C].map(|shard| it.row(shard)).into()), put_all)?, [2, 2, 2]);
+        assert_eq!(stage.counts(|it| Ok([A, B, C].map(|shard| it.row(shard)).into()), put_all)?, [2, 2, 2]);
         Ok(())
     });
 }
@@ -210,17 +216,17 @@ fn leases() {
         let renew = |router, lease, deadline| async move {
             leases::renew(&router, (&lease, 60_000), None, deadline).await
         };
-        assert_eq!(stage.counts(Stage::lease, renew)?, [2, 2, 1]);
+        assert_eq!(stage.counts(Stage::lease, renew)?, [1, 1, 1]);
         let attach =
             |router, writes, deadline| async move { transact(&router, writes, None, deadline).await };
-        assert_eq!(stage.counts(|it| Ok(leased_write(&it.lease()?, &it.row(B))), attach)?, [4, 3, 3]);
-        assert_eq!(stage.counts(Stage::lease, revoke)?, [2, 2, 1]);
+        assert_eq!(stage.counts(|it| Ok(leased_write(&it.lease()?, &it.row(B))), attach)?, [2, 2, 2]);
+        assert_eq!(stage.counts(Stage::lease, revoke)?, [1, 1, 1]);
         let with_cell = |stage: &mut Stage<'_>| {
             let lease = stage.lease()?;
             let writes = leased_write(&lease, &stage.row(B));
             apply(stage.world, "a cell", writes).map(|()| lease)
         };
-        assert_eq!(stage.counts(with_cell, revoke)?, [6, 5, 4]);
+        assert_eq!(stage.counts(with_cell, revoke)?, [3, 3, 3]);
         Ok(())
     });
 }
@@ -231,9 +237,9 @@ fn locks() {
         let acquire = |router, contender, deadline| async move {
             locks::contend(&router, &contender, None, deadline).await
         };
-        assert_eq!(stage.counts(Stage::contender, acquire)?, [4, 3, 3]);
-        assert_eq!(stage.counts(Stage::holder, release)?, [2, 1, 2]);
-        assert_eq!(stage.counts(|it| Ok(it.holder()?.lease), revoke)?, [6, 5, 4]);
+        assert_eq!(stage.counts(Stage::contender, acquire)?, [2, 2, 2]);
+        assert_eq!(stage.counts(Stage::holder, release)?, [1, 1, 1]);
+        assert_eq!(stage.counts(|it| Ok(it.holder()?.lease), revoke)?, [3, 3, 3]);
         Ok(())
     });
 }

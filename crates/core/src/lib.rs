@@ -12,6 +12,8 @@ pub mod fair_share;
 #[cfg(test)]
 #[path = "../../api/src/fixed_bytes.rs"]
 mod fixed_bytes;
+#[doc(hidden)]
+pub mod footprint;
 pub mod quorum;
 pub mod version_epoch;
 

@@ -22,10 +22,13 @@ use crate::{
 /// Size that an operation counts for in addition to its entries, in bytes.
 const OP_BYTES: usize = 64;
 
+/// Is called on the writer's thread once some entries are durable, so it must not block.
+pub(crate) type OnSynced = Box<dyn FnOnce() + Send + Sync>;
+
 /// Receives the result of an operation.
 pub(crate) enum Completion {
-    /// The callback of an openraft append.
-    Flushed(IOFlushed<TypeConfig>),
+    /// The callback of an openraft append, and that of an observer.
+    Flushed(IOFlushed<TypeConfig>, Option<OnSynced>),
     /// An async caller that waits.
     Task(oneshot::Sender<Result<(), StoreError>>),
     /// A blocking caller that waits.
@@ -37,7 +40,12 @@ pub(crate) enum Completion {
 impl Completion {
     fn complete(self, result: Result<(), StoreError>) {
         match self {
-            Completion::Flushed(callback) => callback.io_completed(result.map_err(Into::into)),
+            Completion::Flushed(callback, on_synced) => {
+                if let Some(on_synced) = on_synced.filter(|_| result.is_ok()) {
+                    on_synced();
+                }
+                callback.io_completed(result.map_err(Into::into));
+            }
             // The caller may have stopped waiting.
             Completion::Task(sender) => drop(sender.send(result)),
             Completion::Thread(sender) => drop(sender.send(result)),
@@ -160,7 +168,7 @@ impl Op {
     /// Calls back an openraft append; [`Op::complete`] then tells only the group. Called as soon as the
     /// entries are durable: they are read from the log's tail until the index has them.
     pub(super) fn complete_append(&mut self, sync: Range<Instant>) {
-        if let Completion::Flushed(_) = self.done {
+        if let Completion::Flushed(..) = self.done {
             if let Some(group) = &self.group {
                 group.mark_synced(sync);
             }

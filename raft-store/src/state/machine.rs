@@ -223,6 +223,7 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
                 ))));
             }
             applied.last = Some(entry.log_id);
+            txn.log_id = applied.last;
             let bytes_before = txn.bytes();
             let replies = match entry.payload {
                 EntryPayload::Blank => Replies::default(),

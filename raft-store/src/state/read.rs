@@ -61,6 +61,13 @@ impl Reader {
         self.group.last_applied()
     }
 
+    /// Returns the last applied log id, and the members as of that entry. It is not for programs.
+    #[doc(hidden)]
+    pub fn applied_with_members(&self) -> (Option<LogId>, Arc<crate::types::StoredMembership>) {
+        let applied = self.group.applied();
+        (applied.last, applied.membership)
+    }
+
     /// Returns the number of the group's space, which the groups that share it have in common. It is not for
     /// programs.
     #[doc(hidden)]

@@ -46,6 +46,7 @@ pub struct Txn<'a> {
     pub(super) has_forked: bool,
     /// See [`Txn::pin`].
     pub(super) is_pinned: bool,
+    pub(super) log_id: Option<crate::types::LogId>,
 }
 
 impl<'a> Txn<'a> {
@@ -61,7 +62,14 @@ impl<'a> Txn<'a> {
             pending_forks,
             has_forked: false,
             is_pinned: false,
+            log_id: None,
         }
+    }
+
+    /// Returns the id of the entry that is being applied. It is not for programs.
+    #[doc(hidden)]
+    pub fn log_id(&self) -> Option<crate::types::LogId> {
+        self.log_id
     }
 
     /// Ends the batch with this command, and has the state after it passed to [`crate::Machine::pinned`].

@@ -26,6 +26,7 @@ use tokio::{
 
 pub use super::proposer::timer::TimerKind;
 use super::{
+    early::Announcer,
     election::{failover, heartbeat::Heartbeats, ticker},
     group::{Group, GroupContext, Groups, Liveness as _},
     leadership_check::LeadershipChecks,
@@ -287,12 +288,13 @@ impl Host {
         let machine = AnyMachine(machine);
         let machine = self.store.machine(id.0, machine).map_err(|error| failed(&error))?;
         let config = Arc::new(config(id).validate().map_err(|error| failed(&error))?);
-        let raft = Raft::new(me.0, config, transport, self.store.log(id.0).deferring_commands(), machine)
-            .await
-            .map_err(|error| failed(&error))?;
+        let rules: Arc<dyn Rules> = rules.into();
+        let announcer = Announcer::new(id, me, self.store.reader(id.0), rules.clone());
+        let log = announcer.observe(self.store.log(id.0).deferring_commands());
+        let raft = Raft::new(me.0, config, transport, log, machine).await.map_err(|error| failed(&error))?;
         self.heartbeats.set_me(me);
         let (store, clock, liveness) = (self.store.clone(), self.clock.clone(), self.heartbeats.clone());
-        let context = GroupContext { store, clock, links, leadership_checks, liveness, timers };
+        let context = GroupContext { store, clock, links, leadership_checks, liveness, timers, announcer };
         let group = Arc::new(Group::new(id, me, raft, rules, context, signals));
         {
             // Checked under the lock that `shutdown` holds while it takes out the groups to stop.

@@ -29,6 +29,11 @@ pub(crate) trait Rules: Any + Send + Sync {
         false
     }
 
+    /// Returns whether a follower may answer the entries behind the applied ones (`consensus::early`).
+    fn allows_early_answers(&self) -> bool {
+        false
+    }
+
     /// Returns whether this leader has served up to now, and leaves its successor no prelude.
     fn is_serving(&self) -> bool {
         false

@@ -9,6 +9,7 @@
 
 pub mod copies;
 mod dispatch;
+pub(crate) mod early;
 mod election;
 pub mod entry;
 mod forms;

@@ -12,7 +12,8 @@
 //! 3. *Confirm the leadership* with a majority of the voters, asked after the read arrived
 //!    ([`super::leadership_check`]). The node that forwards a read may have answered that question already
 //!    ([`Confirmation`]).
-//! 4. *Wait until that index is applied.*
+//! 4. *Wait until that index is applied.* A follower may also have committed entries by itself, so wait for
+//!    those of them that have the read's rows ([`super::early`]).
 //!
 //! A snapshot that this leader sends, and state that another replica requests from it, hold no more than it
 //! has applied itself. Its applied state never goes back while it leads: a replica that discards its state
@@ -21,15 +22,17 @@
 //! [`SentCommit`]: super::replication::signals::SentCommit
 
 use quoring_api::{
+    command::Timestamp,
     error::Error,
     ids::{GroupId, NodeId},
 };
-use quoring_core::quorum::has_quorum;
+use quoring_core::{footprint::Footprint, quorum::has_quorum};
 use raft_store::types::leader_vote;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{
+    early::Announced,
     group::Group,
     host::Host,
     leadership_check::{Leadership, Membership},
@@ -50,6 +53,13 @@ pub struct Confirmation {
     pub term: u64,
     /// The node that it has voted for, or follows.
     pub leader: NodeId,
+}
+
+/// A confirmed leadership, and the entries that a read needs.
+struct Confirmed {
+    lead: Leadership,
+    committed: u64,
+    announced: Announced,
 }
 
 impl Host {
@@ -75,13 +85,23 @@ impl Group {
         confirmation: Option<Confirmation>,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let (lead, committed) = self.confirm_leadership(confirmation, deadline).await?;
-        if self.applied_index() < committed {
-            self.await_applied(lead, deadline, || self.applied_index() >= committed).await?;
-        }
+        self.read_barrier_for(|| Footprint::All, confirmation, deadline).await.map(drop)
+    }
+
+    /// Works as [`Self::read_barrier_with`], but only for some rows. Returns a time that the group may have
+    /// reached, although [`Group::reader`] does not show it yet.
+    pub(crate) async fn read_barrier_for(
+        &self,
+        rows: impl FnOnce() -> Footprint,
+        confirmation: Option<Confirmation>,
+        deadline: Instant,
+    ) -> Result<Timestamp, Error> {
+        let Confirmed { lead, committed, announced } =
+            self.confirm_leadership(rows, confirmation, deadline).await?;
+        self.await_index(lead, committed.max(announced.index), deadline).await?;
         // The replica led when the check was made, which is enough. But if it has stopped leading since,
         // success would only keep its callers coming to the wrong node.
-        if self.leadership() == Some(lead) { Ok(()) } else { Err(self.not_leader()) }
+        if self.leadership() == Some(lead) { Ok(announced.time) } else { Err(self.not_leader()) }
     }
 
     /// Returns whether this replica is a voter, and applies by the deadline every write that was acknowledged
@@ -95,7 +115,11 @@ impl Group {
 
     /// At the leader: returns an index at or above every write acknowledged before this call.
     pub(super) async fn read_index(&self, deadline: Instant) -> Result<u64, Error> {
-        self.confirm_leadership(None, deadline).await.map(|(_, committed)| committed)
+        let Confirmed { lead, committed, announced } =
+            self.confirm_leadership(|| Footprint::All, None, deadline).await?;
+        // The caller would wait for ever for an announced entry that is lost.
+        self.await_index(lead, announced.index, deadline).await?;
+        Ok(committed.max(announced.index))
     }
 
     /// Asks the leader, which may be this replica, for its [`Group::read_index`].
@@ -109,24 +133,25 @@ impl Group {
         wire::read::<Answer<u64>>(&answer.await.ok()?).ok()?.ok()
     }
 
-    /// Steps 1 to 3: returns the confirmed leadership, and the index that a read which arrived before this
-    /// call needs.
+    /// Does steps 1 to 3 for a read of these rows that has arrived before this call.
     async fn confirm_leadership(
         &self,
+        rows: impl FnOnce() -> Footprint,
         confirmation: Option<Confirmation>,
         deadline: Instant,
-    ) -> Result<(Leadership, u64), Error> {
+    ) -> Result<Confirmed, Error> {
         let lead = self.leadership().ok_or_else(|| self.not_leader())?;
         if !self.applied_in_current_term(lead) {
             self.await_applied(lead, deadline, || self.applied_in_current_term(lead)).await?;
         }
+        let announced = self.announcer.announced(&lead.vote, rows);
         let committed = self.signals.sent_commit.get().max(self.applied_index());
         if confirmation.is_some_and(|confirmation| self.is_confirmed_by(confirmation, lead)) {
-            return Ok((lead, committed));
+            return Ok(Confirmed { lead, committed, announced });
         }
         let log_id = self.metrics(|metrics| *metrics.membership_config.log_id());
         self.leadership_checks.confirm(lead, log_id, || self.membership(), deadline).await?;
-        Ok((lead, committed))
+        Ok(Confirmed { lead, committed, announced })
     }
 
     /// Returns whether a confirmation and this leader's own vote are a majority. If so, no newer leader was
@@ -159,6 +184,13 @@ impl Group {
             log_id: *metrics.membership_config.log_id(),
             voters: metrics.membership_config.membership().get_joint_config().clone(),
         })
+    }
+
+    async fn await_index(&self, lead: Leadership, index: u64, deadline: Instant) -> Result<(), Error> {
+        if self.applied_index() >= index {
+            return Ok(());
+        }
+        self.await_applied(lead, deadline, || self.applied_index() >= index).await
     }
 
     async fn await_applied(

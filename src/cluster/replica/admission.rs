@@ -15,7 +15,7 @@ use super::{
     turns::Turn,
 };
 use crate::{
-    cluster::consensus::{AHEAD_FROM_BYTES, Admission},
+    cluster::consensus::{AHEAD_FROM_BYTES, Admission, early::Offer},
     runtime::{
         deadline::{Deadline as _, HALF},
         tasks::spawn_blocking,
@@ -34,6 +34,7 @@ pub(super) struct Admitted<'a> {
     group: &'a ShardReplica,
     request: &'a Bytes,
     starts_timer: bool,
+    offer: Option<Offer>,
     turn: Option<Turn<'a>>,
     window: Option<bulk::Admitted<'a>>,
 }
@@ -43,12 +44,13 @@ pub(super) async fn admit<'a>(
     (group, epoch): (&'a ShardReplica, Epoch),
     request: &'a Bytes,
     facts: &Facts<'_>,
+    offer: Option<Offer>,
     deadline: Instant,
 ) -> Result<Admitted<'a>, Error> {
     gate::admit_request(facts, group.cluster_version())?;
     group.sampler().note(facts.span);
     let mut admitted =
-        Admitted { group, request, starts_timer: facts.starts_timer, turn: None, window: None };
+        Admitted { group, request, starts_timer: facts.starts_timer, offer, turn: None, window: None };
     match &facts.tenant {
         Some(tenant) => {
             let claim = costs::of_write(tenant, request.len());
@@ -84,7 +86,7 @@ impl Admitted<'_> {
         if self.starts_timer {
             group.holds().prelude.expect_timer();
         }
-        let mut response = group.propose_admitted(self.request.clone(), deadline).await?;
+        let mut response = group.propose_admitted(self.request.clone(), self.offer.clone(), deadline).await?;
         if let Some((work_us, turn)) = take_work_us(&mut response).zip(self.turn.take()) {
             turn.finish(Duration::from_micros(work_us));
         }

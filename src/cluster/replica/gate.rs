@@ -22,7 +22,7 @@ use quoring_core::{
 };
 
 /// Decodes a request before a shard's log. No other place does.
-pub(super) fn decode(request: &[u8]) -> Result<Borrowed<'_>, Error> {
+pub(crate) fn decode(request: &[u8]) -> Result<Borrowed<'_>, Error> {
     Borrowed::decode(request).map_err(undecodable)
 }
 

@@ -21,7 +21,9 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{journal::Journal, locks::Locks, prelude::Prelude, signals::Signals};
+use super::{
+    early_replies::AwaitedReplies, journal::Journal, locks::Locks, prelude::Prelude, signals::Signals,
+};
 use crate::runtime::{
     metrics::HELD_ANSWER_SECONDS,
     trace::{self, Phase},
@@ -45,6 +47,7 @@ pub struct Holds {
     /// The open transactions, which keep back answers, too.
     pub(super) locks: Locks,
     pub(super) journal: Journal,
+    pub(crate) awaited: AwaitedReplies,
     /// What ends the wait of a query for changes.
     pub(super) signals: Signals,
     /// The commands that go before those of any request.
@@ -111,9 +114,14 @@ impl Holds {
         hold.mark.map(|(since, key_range)| Held { term: hold.term, key_range, time: since.elapsed() })
     }
 
+    /// Returns whether a hold is prepared or has begun.
+    pub(super) fn has_any(&self) -> bool {
+        self.any.load(SeqCst)
+    }
+
     /// Waits until an answer may leave. Call it *after* the answer was read from the state.
     pub async fn pass(&self, deadline: Instant) {
-        if self.any.load(SeqCst) {
+        if self.has_any() {
             // Boxed because it is rare: otherwise every request's future would include it.
             Box::pin(self.wait(deadline)).await;
         }

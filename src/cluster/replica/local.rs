@@ -26,7 +26,10 @@ use super::{
     waiting,
 };
 use crate::cluster::{
-    consensus::host::Host,
+    consensus::{
+        early::{Caller, Offer},
+        host::Host,
+    },
     rpc::shard::{is_locked, is_wrong_shard},
 };
 
@@ -50,13 +53,27 @@ pub fn local_replica(
 
 /// Proposes an encoded request to a shard; returns the shard's response, still encoded.
 pub async fn write(
-    (group, epoch): (ShardReplica, Epoch),
+    replica: (ShardReplica, Epoch),
     command: Bytes,
     deadline: Instant,
 ) -> Result<Bytes, Error> {
+    write_for(replica, command, || None, deadline).await
+}
+
+/// Works as [`write`]. `caller` returns the call of another node, if that node may answer it early.
+pub(crate) async fn write_for(
+    (group, epoch): (ShardReplica, Epoch),
+    command: Bytes,
+    caller: impl FnOnce() -> Option<Caller>,
+    deadline: Instant,
+) -> Result<Bytes, Error> {
     group.check_serves(epoch)?;
-    let facts = gate::decode(&command)?.facts(group.any_shard().partitioner);
-    let mut admitted = admit((&group, epoch), &command, &facts, deadline).await?;
+    let request = gate::decode(&command)?;
+    let facts = request.facts(group.any_shard().partitioner);
+    let footprint = if group.has_waiting_rounds() { request.footprint() } else { None };
+    drop(request);
+    let offer = footprint.map(|footprint| Offer { footprint, caller: caller() });
+    let mut admitted = admit((&group, epoch), &command, &facts, offer, deadline).await?;
     let response = match (&facts.subscription, &facts.rows) {
         (Some(asked), _) => Box::pin(subscribe(&group, &asked.0, asked.1, deadline)).await?,
         (None, None) => admitted.propose(deadline).await?,

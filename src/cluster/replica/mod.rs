@@ -10,6 +10,7 @@ mod codec;
 pub(crate) mod coordinator;
 mod costs;
 mod disk_waits;
+mod early_replies;
 mod evaluation;
 pub(crate) mod gate;
 pub mod holds;

@@ -60,12 +60,13 @@ pub(crate) async fn answer(
         tenant = Some((read, turn));
     }
     let mut page_limit = None;
+    let mut announced_time = Timestamp(0);
     let as_of = match consistency {
         Consistency::Linearizable => {
             trace::enter(Phase::Confirm);
             // Only a leader can confirm the read. At any other replica, the barrier gives the error.
             if !facts.is_tentative || !group.is_leader() || group.has_lost_quorum() {
-                group.read_barrier_with(confirmation, deadline).await?;
+                announced_time = group.read_barrier_for(|| query.footprint(), confirmation, deadline).await?;
             }
             if facts.needs_present_time && group.holds().prelude.is_pausing() {
                 Box::pin(group.commit_time(deadline)).await?;
@@ -101,7 +102,7 @@ pub(crate) async fn answer(
     let now = match consistency {
         // While the leader's time is unconfirmed, any TTL may be over: cells with a TTL wait for a time
         // commit.
-        Consistency::Linearizable => group.stamp().unwrap_or(Timestamp(u64::MAX)),
+        Consistency::Linearizable => group.stamp().unwrap_or(Timestamp(u64::MAX)).max(announced_time),
         Consistency::Stale => Timestamp(0),
     };
     let journal = &group.holds().journal;

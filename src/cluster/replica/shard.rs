@@ -15,6 +15,7 @@ use quoring_api::{
 use quoring_core::shard::changed_keys::{Change, Marking};
 use quoring_core::{
     coordinator::scaling::Span,
+    footprint::Footprint,
     shard::{
         self, AnyShard, IdempotencyUsage, SplitPoint, request::Request, sizes::Lump, time::UNCONFIRMED_MS,
     },
@@ -39,6 +40,7 @@ use super::{
 };
 use crate::{
     cluster::consensus::{
+        early::Offer,
         group::Group,
         host::Host,
         machine::{Attachment, Rules},
@@ -177,6 +179,11 @@ impl Rules for ShardPart {
 
     fn is_stalled(&self) -> bool {
         self.holds.prelude.is_stalled()
+    }
+
+    /// A notice is an answer, and cannot wait for the end of a hold.
+    fn allows_early_answers(&self) -> bool {
+        !self.holds.has_any()
     }
 
     fn is_serving(&self) -> bool {
@@ -365,7 +372,7 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
     pub async fn commit_time(&self, deadline: Instant) -> Result<(), Error> {
         let nothing =
             Request::Command { command: Command { writes: Vec::new(), idempotency_key: None }, birth: None };
-        match self.propose(nothing.encode(), deadline).await {
+        match self.propose_upkeep(nothing, deadline).await {
             Ok(_) => Ok(()),
             // The caller is a read: it changes nothing, so its outcome is never unknown.
             Err(Error::Unknown(why)) => Err(Error::Unavailable(why)),
@@ -375,7 +382,14 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
 
     /// At the leader: reclaims some of the space of expired data, and commits the time.
     pub async fn maintain(&self, deadline: Instant) -> Result<(), Error> {
-        self.propose(Request::Maintenance.encode(), deadline).await.map(drop)
+        self.propose_upkeep(Request::Maintenance, deadline).await.map(drop)
+    }
+
+    /// Proposes a request of the first version that changes no live cell. A shard with leases or TTLs has
+    /// such entries all the time, so they must not keep early answers back.
+    async fn propose_upkeep(&self, request: Request, deadline: Instant) -> Result<Bytes, Error> {
+        let offer = self.has_waiting_rounds().then_some(Offer { footprint: Footprint::NONE, caller: None });
+        self.propose_admitted(request.encode(), offer, deadline).await
     }
 
     /// At the leader: has every replica pin its state at a new entry. Returns the pin of this one.

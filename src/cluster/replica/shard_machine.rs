@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 
 use super::{
     codec::{fatal, undecodable},
+    early_replies::Awaited,
     holds::Holds,
     journal::Changed,
     locks::Locks,
@@ -43,12 +44,25 @@ pub(crate) struct ShardMachine {
     /// The holds of this replica.
     pub(crate) holds: Arc<Holds>,
     pub(crate) noted: Noted,
+    /// The replies for early answers, until their entries can be read.
+    pub(crate) early: Vec<Awaited>,
 }
 
 impl ShardMachine {
     pub(crate) fn new(shard: AnyShard, forked: Arc<Notify>, pins: Arc<Pins<Pin>>) -> Self {
-        let (key_range, committed_key_range, pinning, holds, noted) = Default::default();
-        Self { shard, key_range, committed_key_range, counters: None, forked, pinning, pins, holds, noted }
+        let (key_range, committed_key_range, pinning, holds, noted, early) = Default::default();
+        Self {
+            shard,
+            key_range,
+            committed_key_range,
+            counters: None,
+            forked,
+            pinning,
+            pins,
+            holds,
+            noted,
+            early,
+        }
     }
 
     fn announce_key_range(&mut self) {
@@ -64,6 +78,7 @@ impl Machine for ShardMachine {
     fn apply(&mut self, txn: &mut Txn<'_>, entry: &Bytes, want_replies: bool) -> Result<Replies, Fatal> {
         let (stamp, commands) = entry::decode(entry).map_err(fatal)?;
         let mut replies = Vec::with_capacity(if want_replies { commands.len() } else { 0 });
+        let mut awaited = self.holds.awaited.take(txn.log_id());
         let meta = shard::keys::meta(self.shard.group);
         let mut cells = Cells {
             txn,
@@ -127,10 +142,13 @@ impl Machine for ShardMachine {
                     }
                 }
             }
+            let reply = || response.encode(run.version(), run.etcd_cost());
+            awaited.iter_mut().for_each(|awaited| awaited.note(at, reply));
             if want_replies {
-                replies.push(response.encode(run.version(), run.etcd_cost()));
+                replies.push(reply());
             }
         }
+        self.early.append(&mut awaited);
         run.finish(&mut cells);
         cells.log_changed_keys()?;
         self.holds.may_log_keys.store(cells.for_backups.is_some(), Relaxed);
@@ -165,6 +183,7 @@ impl Machine for ShardMachine {
         self.holds.locks.release();
         self.holds.prelude.note_written(self.noted.timers);
         self.holds.signals.raise(std::mem::take(&mut self.noted));
+        self.early.drain(..).for_each(Awaited::send);
         self.announce_key_range();
     }
 

@@ -24,7 +24,10 @@ use crate::{
         peer::{CallError, ConnectionClass, Peer},
         rpc::{
             EncodedCall, Rpc as _, decode_reply, decode_result,
-            shard::{NeedsReplica, QUERY, TIMED_QUERY, TIMED_WRITE, WRITE, take_phases},
+            shard::{
+                NeedsReplica, QUERY, RELAYED_WRITE, TIMED_QUERY, TIMED_RELAYED_WRITE, TIMED_WRITE, WRITE,
+                take_phases,
+            },
             watch::{AwaitNews, News},
         },
     },
@@ -55,6 +58,8 @@ const LEADER_CHECK_TIMEOUT: Duration = Duration::from_millis(300);
 pub(super) enum RequestKind {
     Write {
         is_idempotent: bool,
+        /// Whether the node passes it on to the leader.
+        is_relayed: bool,
     },
     Query,
     /// A query that waits for changes. Its time says nothing about the node that has it.
@@ -99,6 +104,8 @@ impl Router {
             .filter(|_| !request.waits())
             .filter(|_| self.0.links.cluster_version() >= Some(ClusterVersion::PLANS_AND_MERGES));
         let method = match request {
+            RequestKind::Write { is_relayed: true, .. } if timer.is_some() => TIMED_RELAYED_WRITE,
+            RequestKind::Write { is_relayed: true, .. } => RELAYED_WRITE,
             RequestKind::Write { .. } if timer.is_some() => TIMED_WRITE,
             RequestKind::Query if timer.is_some() => TIMED_QUERY,
             RequestKind::Write { .. } => WRITE,
@@ -130,7 +137,7 @@ impl Router {
                 unresponsive_since = None;
                 continue;
             }
-            let RequestKind::Write { is_idempotent } = request else {
+            let RequestKind::Write { is_idempotent, .. } = request else {
                 return Err(Error::Unavailable(format!("node {node} no longer responds")));
             };
             let waited = unresponsive_since.get_or_insert_with(Instant::now).elapsed();

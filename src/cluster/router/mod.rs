@@ -11,6 +11,7 @@ mod adapters;
 mod calls;
 mod cluster;
 mod consul;
+mod early;
 pub mod etcd;
 mod etcd_cache;
 mod expiring;

@@ -31,8 +31,8 @@ use crate::{
     cluster::{
         replica::{ShardReplica, gate, local},
         rpc::shard::{
-            Consistency, Covered, QueryResponse, ShardQuery, decode_shard_response, decode_write_reply,
-            encode_write,
+            Consistency, Covered, QueryResponse, RelayedWrite, ShardQuery, decode_shard_response,
+            decode_write_reply,
         },
     },
     runtime::trace::{self, Phase},
@@ -402,9 +402,11 @@ impl Router {
         let reply = if is_local {
             local::write(self.replica(group, epoch)?, command, deadline).await
         } else {
-            let call = encode_write(group, deadline, &command);
-            let kind = RequestKind::Write { is_idempotent: request.is_idempotent() };
-            self.call_replica((group, node), kind, call, deadline).await
+            let write = RelayedWrite { leader: node, is_idempotent: request.is_idempotent() };
+            match self.relay_for(group, node, &command) {
+                Some(relay) => Box::pin(self.write_through(relay, group, write, &command, deadline)).await,
+                None => self.write_at(group, write, &command, deadline).await,
+            }
         };
         reply.map(|reply| ShardReply::Command(reply, key_range))
     }

@@ -1,5 +1,5 @@
 //! Callees that are skipped for a while: shards that did not answer a lookup of a table, and nodes of this
-//! zone that did not answer a stale read.
+//! zone that did not answer a stale read, or did not pass a write on.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -85,7 +85,7 @@ impl Router {
         replicas.iter().copied().filter(|node| replicas.len() > 1 && near.contains(node)).min_by_key(rank)
     }
 
-    fn is_avoided(&self, node: NodeId) -> bool {
+    pub(super) fn is_avoided(&self, node: NodeId) -> bool {
         self.0.unresponsive.contains(Callee::Node(node))
     }
 

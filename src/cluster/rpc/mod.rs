@@ -40,7 +40,7 @@ use tokio::time::Instant;
 
 /// A call between nodes.
 pub trait Rpc: Serialize + DeserializeOwned {
-    /// Identifies the call on the wire. Methods up to 15 and from 254 are Raft's, 16 and 17 are those of
+    /// Identifies the call on the wire. Methods up to 15 and from 253 are Raft's, 16 and 17 are those of
     /// forwarded requests ([`shard`]).
     const METHOD: u8;
     /// The result of a successful call.

@@ -38,6 +38,10 @@ pub const TIMED_WRITE: u8 = 212;
 /// Method number of a query whose reply begins with its phases.
 pub const TIMED_QUERY: u8 = 213;
 
+/// Method numbers of a write that a replica passes on to the leader ([`RelayedWrite`]).
+pub(crate) const RELAYED_WRITE: u8 = 214;
+pub(crate) const TIMED_RELAYED_WRITE: u8 = 215;
+
 calls! {
     80 TransferLeadership => ();
     81 NeedsReplica => bool;
@@ -343,6 +347,36 @@ pub fn decode_write(mut body: Bytes) -> Result<(GroupId, Instant, Bytes), Error>
     Ok((group, deadline, body))
 }
 
+/// What goes before a write that a replica passes on. It needs cluster version 14.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RelayedWrite {
+    pub(crate) leader: NodeId,
+    pub(crate) is_idempotent: bool,
+}
+
+impl RelayedWrite {
+    /// Puts it before the output of [`encode_write`].
+    pub(crate) fn before(self, write: &[u8]) -> Bytes {
+        [&encode(&self), write].concat().into()
+    }
+
+    /// Takes it off such a message.
+    pub(crate) fn take(body: &mut Bytes) -> Result<Self, Error> {
+        let (relayed, write) = postcard::take_from_bytes(body).map_err(|_| malformed())?;
+        *body = body.slice_ref(write);
+        Ok(relayed)
+    }
+}
+
+/// Encodes a shard's reply as its leader would for a call of this method; `None` if the call is no write.
+pub(crate) fn encode_write_answer(method: u8, reply: Bytes) -> Option<Bytes> {
+    match method {
+        WRITE => Some(encode_result_after(&[], Ok(reply))),
+        TIMED_WRITE => Some(encode_timed(std::iter::empty(), Ok(reply))),
+        _ => None,
+    }
+}
+
 impl<Q: Serialize> ShardQuery<Q> {
     /// Encodes the query: `left u32 | (group, query)`.
     pub(crate) fn encode(&self, group: GroupId, deadline: Instant) -> Bytes {
@@ -478,6 +512,15 @@ mod tests {
     fn a_forgotten_answer_is_an_error() {
         assert_eq!(decode_write_reply(&parse("7f 03")), Err(error_text::forgotten()));
         assert_eq!(decode_shard_response(&parse("7f 03")), Err(error_text::forgotten()));
+    }
+
+    #[test]
+    fn a_relayed_write_has_fixed_bytes() {
+        assert_eq!((RELAYED_WRITE, TIMED_RELAYED_WRITE), (214, 215));
+        let relayed = RelayedWrite { leader: NodeId(7), is_idempotent: true };
+        let mut body = relayed.before(b"w");
+        check(&body, "07 01 | 'w'");
+        assert_eq!((RelayedWrite::take(&mut body), &body[..]), (Ok(relayed), &b"w"[..]));
     }
 
     #[test]

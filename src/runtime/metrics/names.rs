@@ -228,6 +228,8 @@ table! {
         "Shards that this node leads whose name index is incomplete.";
     Counter REPLICA_READS_TOTAL = "quoring_replica_reads_total"
         "Bounded and session reads, by whether a replica or the leader has served them.";
+    Counter EARLY_ANSWERS_TOTAL = "quoring_early_answers_total"
+        "Forwarded writes that this node's replica has answered before the leader did.";
     Gauge WAITING_REQUESTS = "quoring_waiting_requests"
         "Open event streams and waiting requests, by kind.";
     Counter WATCH_EVENTS_TOTAL = "quoring_watch_events_total"

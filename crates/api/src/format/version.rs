@@ -74,6 +74,9 @@ impl ClusterVersion {
     /// Shards log their changed keys for continuous backups, and a cluster can be a standby.
     #[doc(hidden)]
     pub const CONTINUOUS_BACKUPS: Self = Self(14);
+    /// A follower answers a write that it has forwarded, as soon as it and the leader have the entry.
+    #[doc(hidden)]
+    pub const EARLY_ANSWERS: Self = Self(14);
 }
 
 /// The versions that this binary supports.

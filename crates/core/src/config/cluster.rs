@@ -68,6 +68,9 @@ cluster_settings! {
     /// The zones that the leaders stay in, the preferred one first.
     #[doc(hidden)]
     pub home_zones: Vec<String>,
+    /// Whether a follower may answer a write before the leader knows of its commit.
+    #[doc(hidden)]
+    pub early_answers: bool,
     /// The schedule of backups, which is no row of the table.
     pub backup_schedule: Option<Schedule>,
     #[doc(hidden)]

@@ -114,6 +114,8 @@ pub static SETTINGS: &[Setting] = &[
     live("cluster.home_zones", Unit::List { max: MAX_HOME_ZONES, is_item: Config::is_zone,
         item: "a zone of 1 to 64 printable characters, such as east",
         place: at(|to| &mut to.cluster.home_zones).since(ClusterVersion::ZONES) }),
+    live("cluster.early_answers", Unit::Flag { default: true,
+        place: at(|to| &mut to.cluster.early_answers).since(ClusterVersion::EARLY_ANSWERS).restored() }),
 ];
 
 /// A row of [`SETTINGS`].

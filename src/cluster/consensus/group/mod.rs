@@ -36,17 +36,18 @@ use tokio::{
 
 use self::{counters::Counters, past_commits::PastCommits};
 use super::{
+    early::{Announcer, Offer},
     election::TRANSFER_TIMEOUT,
     leadership_check::LeadershipChecks,
     machine::Rules,
-    proposer::{Proposer, timer::TimerQueue},
+    proposer::{Proposer, ProposerContext, timer::TimerQueue},
     replication::{
         ahead::Recipients,
-        receiver::{Follower, Sessions},
+        receiver::{self, Follower, Sessions},
         signals::Signals,
     },
     staleness::Staleness,
-    types::{Metrics, MetricsReceiver, Raft, voter_sets},
+    types::{LogId, Metrics, MetricsReceiver, Raft, voter_sets},
 };
 use crate::{
     cluster::peer::Links,
@@ -103,6 +104,7 @@ pub struct Group {
     pub(super) store: Store,
     pub(super) reader: Reader,
     pub(super) proposer: Proposer,
+    pub(super) announcer: Arc<Announcer>,
     pub(super) leadership_checks: Arc<LeadershipChecks>,
     pub(super) links: Arc<Links>,
     pub(crate) counters: Counters,
@@ -129,7 +131,7 @@ pub(super) trait Liveness: Send + Sync {
     fn is_disk_full(&self, node: NodeId) -> bool;
 }
 
-/// State shared by all groups of a node.
+/// What a group gets from its host.
 pub(super) struct GroupContext {
     pub(super) store: Store,
     pub(super) clock: Arc<Clock>,
@@ -137,6 +139,7 @@ pub(super) struct GroupContext {
     pub(super) leadership_checks: Arc<LeadershipChecks>,
     pub(super) liveness: Arc<dyn Liveness>,
     pub(super) timers: Arc<TimerQueue>,
+    pub(super) announcer: Arc<Announcer>,
 }
 
 /// A replica's view of its group.
@@ -189,21 +192,14 @@ impl Group {
         id: GroupId,
         me: NodeId,
         raft: Raft,
-        rules: Box<dyn Rules>,
+        rules: Arc<dyn Rules>,
         context: GroupContext,
         signals: Signals,
     ) -> Self {
-        let GroupContext { store, clock, links, leadership_checks, liveness, timers } = context;
-        let rules: Arc<dyn Rules> = rules.into();
-        let proposer = Proposer::new(
-            id,
-            raft.clone(),
-            store.clone(),
-            timers,
-            clock.clone(),
-            links.clone(),
-            rules.clone(),
-        );
+        let GroupContext { store, clock, links, leadership_checks, liveness, timers, announcer } = context;
+        let context =
+            ProposerContext { store: &store, clock: &clock, links: &links, announcer: &announcer, timers };
+        let proposer = Proposer::new(id, raft.clone(), rules.clone(), context);
         let (reader, metrics) = (store.reader(id.0), raft.metrics());
         Self {
             id,
@@ -230,6 +226,7 @@ impl Group {
             store,
             reader,
             proposer,
+            announcer,
             leadership_checks,
             links,
             counters: Counters::new(me),
@@ -309,11 +306,16 @@ impl Group {
     /// after a majority has it on disk. The error says whether the command may still take effect.
     pub async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Bytes, Error> {
         self.rules.admit(&command, self.cluster_version())?;
-        self.propose_admitted(command, deadline).await
+        self.propose_admitted(command, None, deadline).await
     }
 
     /// Works as [`Self::propose`], for a caller that has done what [`Rules::admit`] does.
-    pub(crate) async fn propose_admitted(&self, command: Bytes, deadline: Instant) -> Result<Bytes, Error> {
+    pub(crate) async fn propose_admitted(
+        &self,
+        command: Bytes,
+        offer: Option<Offer>,
+        deadline: Instant,
+    ) -> Result<Bytes, Error> {
         trace::enter(Phase::Queue);
         // A leader that has lost its quorum rejects writes whose outcome it could only leave in doubt.
         if self.liveness.lost_quorum(self) {
@@ -327,7 +329,18 @@ impl Group {
             }
         }
         self.wait_for_confirmed_clock(deadline).await?;
-        self.proposer.propose(command, deadline).await
+        self.proposer.propose(command, offer, deadline).await
+    }
+
+    /// Returns whether this leader's rounds are mostly waiting. Only then do early answers gain more time
+    /// than their notices and the followers' smaller batches cost.
+    pub(crate) fn has_waiting_rounds(&self) -> bool {
+        self.proposer.has_waiting_rounds()
+    }
+
+    /// See [`receiver::commit_early`].
+    pub(crate) async fn commit_early(&self, entry: LogId) -> bool {
+        receiver::commit_early(&self.raft, &self.follower, entry).await
     }
 
     /// Sends a large command to the followers, so that proposing it afterwards holds up no other command.
@@ -560,7 +573,7 @@ mod tests {
             command: Bytes,
             deadline: Instant,
         ) -> Result<Bytes, Error> {
-            self.proposer.propose(command, deadline).await
+            self.proposer.propose(command, None, deadline).await
         }
 
         /// Returns whether the metrics meet a condition within this time.

@@ -116,6 +116,10 @@ impl BatchPolicy {
         }
     }
 
+    pub(super) fn has_waiting_rounds(&self) -> bool {
+        self.rounds.gap().is_some()
+    }
+
     /// Returns whether no entry is in flight.
     pub(super) fn is_idle(&self) -> bool {
         self.in_flight == 0

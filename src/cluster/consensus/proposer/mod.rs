@@ -9,7 +9,10 @@ mod timing;
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use bytes::Bytes;
@@ -37,6 +40,7 @@ use self::{
     timer::{OnExpiry, TimerQueue},
 };
 use super::{
+    early::{Announcer, Offer},
     entry,
     machine::Rules,
     types::{MetricsReceiver, Raft, WriteResult, voter_sets},
@@ -67,6 +71,15 @@ const MAX_BYTES_PER_ENTRY: usize = 1 << 20;
 #[derive(Clone)]
 pub(super) struct Proposer(Arc<Inner>);
 
+/// What a proposer gets from its group.
+pub(super) struct ProposerContext<'a> {
+    pub(super) store: &'a Store,
+    pub(super) clock: &'a Arc<Clock>,
+    pub(super) links: &'a Arc<Links>,
+    pub(super) announcer: &'a Arc<Announcer>,
+    pub(super) timers: Arc<TimerQueue>,
+}
+
 struct Inner {
     group: GroupId,
     raft: Raft,
@@ -76,6 +89,9 @@ struct Inner {
     clock: Arc<Clock>,
     links: Arc<Links>,
     rules: Arc<dyn Rules>,
+    announcer: Arc<Announcer>,
+    /// A copy of what the policy says, which each write reads without the lock.
+    has_waiting_rounds: AtomicBool,
     /// The last confirmed timestamp whose entry is applied, and that entry's term. A timestamp that was only
     /// proposed does not count, as it may never have entered the log; nor does one of another term.
     confirmed: Mutex<Option<(u64, Timestamp)>>,
@@ -102,6 +118,7 @@ struct Queue {
 struct Proposal {
     number: u64,
     command: Bytes,
+    offer: Option<Offer>,
     queued: Instant,
     deadline: Instant,
     reply: oneshot::Sender<Result<Bytes, Error>>,
@@ -114,27 +131,28 @@ impl Proposer {
     pub(super) fn new(
         group: GroupId,
         raft: Raft,
-        store: Store,
-        timers: Arc<TimerQueue>,
-        clock: Arc<Clock>,
-        links: Arc<Links>,
         rules: Arc<dyn Rules>,
+        context: ProposerContext<'_>,
     ) -> Self {
-        let (metrics, confirmed, queue) = (raft.metrics(), Mutex::default(), Mutex::default());
-        let drained = Notify::new();
         Self(Arc::new(Inner {
             group,
+            metrics: raft.metrics(),
             raft,
-            store,
-            metrics,
-            timers,
-            clock,
-            links,
+            store: context.store.clone(),
+            timers: context.timers,
+            clock: context.clock.clone(),
+            links: context.links.clone(),
             rules,
-            confirmed,
-            queue,
-            drained,
+            announcer: context.announcer.clone(),
+            has_waiting_rounds: AtomicBool::new(false),
+            confirmed: Mutex::default(),
+            queue: Mutex::default(),
+            drained: Notify::new(),
         }))
+    }
+
+    pub(super) fn has_waiting_rounds(&self) -> bool {
+        self.0.has_waiting_rounds.load(Relaxed)
     }
 
     /// Waits until no entry is in flight, or until the deadline. Commands stay in the queue from now on, for
@@ -158,7 +176,12 @@ impl Proposer {
 
     /// Proposes a command and waits for its reply. After the deadline, either the command never enters the
     /// log ([`Error::Unavailable`]) or its outcome is [`Error::Unknown`].
-    pub(super) async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Bytes, Error> {
+    pub(super) async fn propose(
+        &self,
+        command: Bytes,
+        offer: Option<Offer>,
+        deadline: Instant,
+    ) -> Result<Bytes, Error> {
         let (reply, answer) = oneshot::channel();
         let timeline = trace::timer();
         let queued = Instant::now();
@@ -176,6 +199,7 @@ impl Proposer {
             queue.waiting.push_back(Proposal {
                 number,
                 command,
+                offer,
                 queued,
                 deadline,
                 reply,
@@ -213,7 +237,7 @@ impl Inner {
 
     /// Proposes waiting commands for as long as the batch policy allows it.
     fn submit(self: &Arc<Self>) {
-        while let Some((joined, bytes)) = self.next_batch() {
+        while let Some((mut joined, bytes)) = self.next_batch() {
             let Some(stamp) = self.stamp() else {
                 let why = "the clocks of most replicas do not confirm the time of this shard's leader";
                 for proposal in joined {
@@ -235,8 +259,19 @@ impl Inner {
             } else {
                 entry::encode(stamp, commands)
             };
-            let mut in_flight =
-                InFlight { inner: self.clone(), proposed: Instant::now(), bytes, applied_commands: None };
+            // A prelude has no footprint.
+            let offers: Option<Vec<_>> = joined.iter_mut().map(|proposal| proposal.offer.take()).collect();
+            let offered = offers.filter(|_| prelude.is_empty()).map(|offers| {
+                self.announcer.begin(&entry, stamp.at, offers);
+                entry.clone()
+            });
+            let mut in_flight = InFlight {
+                inner: self.clone(),
+                proposed: Instant::now(),
+                bytes,
+                offered,
+                applied_commands: None,
+            };
             latency::QUEUE.record(in_flight.proposed - joined[0].queued);
             let timed: Vec<_> = joined.iter().filter_map(|proposal| proposal.timeline.clone()).collect();
             let proposed = in_flight.proposed;
@@ -353,18 +388,24 @@ struct InFlight {
     inner: Arc<Inner>,
     proposed: Instant,
     bytes: usize,
+    /// The entry, if the announcer follows it.
+    offered: Option<Bytes>,
     /// The number of its commands, once it is applied.
     applied_commands: Option<usize>,
 }
 
 impl Drop for InFlight {
     fn drop(&mut self) {
+        if let Some(entry) = &self.offered {
+            self.inner.announcer.end(entry);
+        }
         {
             let mut queue = self.inner.queue.lock();
             let waiting = queue.waiting.len();
             queue.policy.ended(self.bytes);
             if let Some(commands) = self.applied_commands {
                 queue.policy.applied(Instant::now(), self.proposed, commands, waiting);
+                self.inner.has_waiting_rounds.store(queue.policy.has_waiting_rounds(), Relaxed);
             }
         }
         self.inner.submit();
@@ -424,6 +465,7 @@ mod tests {
         let proposal = Proposal {
             number: 0,
             command: Bytes::new(),
+            offer: None,
             queued: Instant::now(),
             deadline: Instant::now(),
             reply,

@@ -14,14 +14,16 @@ use std::{
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quoring_api::ids::NodeId;
-use raft_store::version::append_response;
-use tokio::sync::mpsc;
+use raft_store::{types::leader_vote, version::append_response};
+use tokio::sync::{mpsc, watch};
 
 use super::acks::Acks;
 use crate::{
     cluster::{
         consensus::{
-            types::{AppendRequest, AppendResponse, AppendResult, Raft, Snapshot, SnapshotResponse, Vote},
+            types::{
+                AppendRequest, AppendResponse, AppendResult, LogId, Raft, Snapshot, SnapshotResponse, Vote,
+            },
             wire::{self, Answer},
         },
         peer::{Conn, Reply},
@@ -47,6 +49,8 @@ pub(crate) struct Follower {
     /// The last index of the newest snapshot that a leader has offered.
     offered_index: AtomicU64,
     pub(crate) acks: Acks,
+    /// The last entry that this replica has synced under the vote of that entry's own leader.
+    synced: watch::Sender<Option<LogId>>,
     /// Held while a snapshot is installed.
     install_lock: tokio::sync::Mutex<()>,
 }
@@ -74,6 +78,20 @@ impl Follower {
     fn record_append(&self, vote: &Vote) {
         self.append_term.store(vote.leader_id.term, Ordering::Relaxed);
         self.appends.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn record_sync(&self, vote: &Vote, last: Option<LogId>) {
+        if last.is_some_and(|last| last.leader_id == vote.leader_id) && *self.synced.borrow() < last {
+            self.synced.send_modify(|synced| *synced = last.max(*synced));
+        }
+    }
+
+    /// Waits until this replica has synced an entry under the vote of its leader. Returns false if a later
+    /// leader has come first.
+    async fn has_synced(&self, entry: LogId) -> bool {
+        let mut synced = self.synced.subscribe();
+        let reached = synced.wait_for(|synced| *synced >= Some(entry)).await;
+        reached.is_ok_and(|synced| synced.is_some_and(|synced| synced.leader_id == entry.leader_id))
     }
 
     /// Returns whether the replica has accepted an append since the last call, which was at the last tick.
@@ -131,6 +149,19 @@ pub(crate) async fn install(
     let last = snapshot.meta.last_log_id;
     accept(raft, AppendRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: last }).await?;
     raft.install_full_snapshot(vote, snapshot).await.map_err(|fatal| fatal.to_string())
+}
+
+/// Commits the entry of a notice once this replica has synced it (`consensus::early`). Returns whether it
+/// has.
+pub(crate) async fn commit_early(raft: &Raft, follower: &Follower, entry: LogId) -> bool {
+    // The commit relies on this replica's copy, just as a leader does after an acknowledgement.
+    if !follower.has_synced(entry).await || !follower.acks.try_ack() {
+        return false;
+    }
+    let vote = leader_vote(entry.leader_id.term, entry.leader_id.node_id);
+    let commit =
+        AppendRequest { vote, prev_log_id: Some(entry), entries: Vec::new(), leader_commit: Some(entry) };
+    accept(raft, commit).await.is_ok_and(|response| response.is_success())
 }
 
 /// Passes an append outside of any session to the group, and answers it.
@@ -205,8 +236,9 @@ async fn append(raft: Raft, follower: Arc<Follower>, request: AppendRequest) -> 
     let last = request.entries.last().map_or(prev, |entry| Some(entry.log_id));
     let response = accept(&raft, request).await?;
     let result = response.into_stream_result(prev, last);
-    if result.is_ok() {
+    if let Ok(matched) = result {
         follower.record_append(&vote);
+        follower.record_sync(&vote, matched);
     }
     Ok(result)
 }

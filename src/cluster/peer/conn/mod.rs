@@ -66,6 +66,7 @@ pub trait Handler: Send + Sync + 'static {
 /// Delivers the answer to a call.
 struct Waiter {
     answer: oneshot::Sender<Result<Bytes, CallError>>,
+    method: u8,
     /// Whether the first fragment of a large call is on its way.
     has_begun: bool,
 }
@@ -212,7 +213,7 @@ impl Conn {
             Some(_) if self.received_go_away.load(Ordering::Relaxed) => {
                 return Err(CallError::NotSent("the peer is stopping".into()));
             }
-            Some(waiting) => waiting.insert(id, Waiter { answer: sender, has_begun: false }),
+            Some(waiting) => waiting.insert(id, Waiter { answer: sender, method, has_begun: false }),
             None => return Err(CallError::NotSent("the connection to the peer is closed".into())),
         };
         self.enqueue_in(order, frame);
@@ -238,6 +239,15 @@ impl Conn {
         let Some(call) = waiting.as_mut().and_then(|waiting| waiting.get_mut(id)) else { return false };
         call.has_begun = true;
         true
+    }
+
+    /// Answers a call of this node in the place of the other side, unless that side was faster. `answer` gets
+    /// the call's method. Returns whether the call has taken the answer.
+    pub(crate) fn answer_here(&self, id: u64, answer: impl FnOnce(u8) -> Option<Bytes>) -> bool {
+        let method = self.waiting.lock().as_ref().and_then(|calls| Some(calls.get(&id)?.method));
+        let Some(answer) = method.and_then(answer) else { return false };
+        let call = self.waiting.lock().as_mut().and_then(|calls| calls.remove(&id));
+        call.is_some_and(|call| call.answer.send(Ok(answer)).is_ok())
     }
 
     fn complete(&self, id: u64, result: Result<Bytes, CallError>) {

@@ -20,6 +20,11 @@ impl Reply {
         Self { conn, id, answered: false, memory: None }
     }
 
+    /// Returns the connection of the call, and the number that the caller has given it there.
+    pub(crate) fn call(&self) -> (Arc<Conn>, u64) {
+        (self.conn.clone(), self.id)
+    }
+
     /// Reserves memory for an answer of this size, of the connection and of `node`, until the answer is
     /// written. Returns false if either has no room now.
     pub(crate) fn try_reserve(&mut self, bytes: usize, node: &MemoryBudget) -> bool {

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | what is asked | [`Request`] | [`Query`] |
 //! | what the leader has to know about it | [`Request::facts`] | [`Query::facts`] |
+//! | which rows it concerns | [`Request::footprint`] | [`Query::footprint`] |
 //! | what it means | [`Request::apply`] | [`Query::answer`] |
 //! | what comes back | [`Response`] | [`Answer`] |
 //!
@@ -13,6 +14,7 @@
 mod codec;
 mod conversions;
 mod facts;
+mod footprints;
 mod query_facts;
 #[cfg(test)]
 mod tests;
