@@ -18,7 +18,7 @@ use crate::harness::{Cluster, HEAL, Node, Role, Spec, eventually, free_port, quo
 const ROUND_TRIP: Duration = Duration::from_millis(400);
 
 /// Returns the address of a relay to a port. The relay runs until the test ends.
-async fn relay(port: u16, round_trip: Duration) -> String {
+pub(super) async fn relay(port: u16, round_trip: Duration) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {

@@ -5,6 +5,7 @@ mod both_roles;
 mod coordinators;
 mod directories;
 mod distance;
+mod early_answers;
 mod home;
 mod moves;
 mod plans;

@@ -40,6 +40,25 @@ fn extension() -> Extension {
 }
 
 #[test]
+fn a_read_waits_for_each_step_that_has_its_row() {
+    let writes = || vec![command::Write { row: "ann".to_owned(), ops: Vec::new() }];
+    let read = |row: &str| Query::Row { table: "t".into(), row: row.into() }.footprint();
+    let footprint = |step: &Step, extension| {
+        let request = Request::step(step.clone(), extension, None).encode();
+        Borrowed::decode(&request).unwrap().footprint().unwrap()
+    };
+    for step in [
+        Step::Prepare { id: ID, writes: writes(), age_ms: None },
+        Step::Commit { id: ID, writes: writes(), others: Default::default(), idempotency_key: None },
+        Step::Resolve { id: ID, rows: vec!["ann".into()], is_committed: true },
+    ] {
+        let plain = footprint(&step, Extension::default());
+        assert!(read("ann").overlaps(&plain) && !read("bob").overlaps(&plain), "{step:?}");
+        assert!(read("bob").overlaps(&footprint(&step, extension())), "{step:?} with a range");
+    }
+}
+
+#[test]
 fn every_request_has_the_bytes_of_its_released_form() {
     let scope = Scope { table: "t".into(), prefix: "p".into() };
     let pause = Pause::new(3, true, 4);
