@@ -21,7 +21,7 @@ class RoundTrips(ClientsTest):
 
         def release(client):
             proxy = self.proxy(Proxy)
-            client("connect", servers=[proxy.url])
+            client("connect", servers=[proxy.url], timeout=60)
             client("lock", name=client.own, ttl=60)
             client("fenced_put", key=client.own, value="v")
             client("unlock")
