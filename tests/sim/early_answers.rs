@@ -7,7 +7,7 @@ use quoring::cluster::{
     rpc::{backup::Mark, settings::ChangeSettings},
 };
 use quoring_api::{
-    command::{Query, encode_command},
+    command::{Command, IdempotencyKey, Query, encode_command},
     error::Error,
     ids::{KeyRange, PinId},
 };
@@ -101,7 +101,10 @@ fn expect_no_answer(world: &mut World, cast: &Cast) -> Result<(), Failure> {
 
 fn round_trips_of_put(world: &mut World, at: NodeIndex) -> Result<u64, Failure> {
     let began = world.now;
-    write(world, at, ROW, 2)?;
+    let idempotency_key = Some(IdempotencyKey { key: began.into(), fingerprint: 1 });
+    let put = Command { idempotency_key, ..command(ROW, "2") };
+    run_on(world, at, |node, deadline| async move { node.router().write(put, deadline).await })?
+        .map_err(violation)?;
     Ok((world.now - began + ROUND_TRIP_MS / 2) / ROUND_TRIP_MS)
 }
 
@@ -221,13 +224,15 @@ fn a_gateway_without_a_replica_writes_through_the_one_in_its_zone() {
         let Cast { lead, gateway: relay, .. } = prepare(world)?;
         let is_beside = |at: &NodeIndex| *at != relay && world.zone(*at) == world.zone(relay);
         let gateway = world.workers().into_iter().find(is_beside).unwrap();
+        // The first write connects to the relay.
+        round_trips_of_put(world, gateway)?;
         assert_eq!(round_trips_of_put(world, gateway)?, 1);
         world.net.set_cut(relay, lead, true);
         world.net.set_cut(lead, relay, true);
         world.ticks(CHANGE_MS)?;
-        write(world, gateway, ROW, 3)?;
+        assert_eq!(round_trips_of_put(world, gateway)?, 2);
         world.crash(relay, Crash::Killed, FOR_GOOD_MS)?;
         world.ticks(ANSWER_MS)?;
-        write(world, gateway, ROW, 4)
+        round_trips_of_put(world, gateway).map(drop)
     });
 }

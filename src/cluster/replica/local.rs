@@ -60,7 +60,7 @@ pub async fn write(
     write_for(replica, command, || None, deadline).await
 }
 
-/// Works as [`write`]. `caller` returns the call of another node, if that node may answer it early.
+/// Works as [`write()`]. `caller` returns the call of another node, if that node may answer it early.
 pub(crate) async fn write_for(
     (group, epoch): (ShardReplica, Epoch),
     command: Bytes,

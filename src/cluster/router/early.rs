@@ -2,6 +2,9 @@
 //!
 //! Only a replica can answer early. A gateway without one therefore sends a write to a distant leader through
 //! the replica in its own zone, the *relay*. The hop within the zone is short, and saves a long round trip.
+//!
+//! Only a write that may be repeated takes that way. A relay that fails would leave any other write in doubt,
+//! although its gateway and its leader are healthy.
 
 use std::sync::Arc;
 
@@ -51,13 +54,13 @@ impl Router {
     }
 
     /// Returns the relay for a write, if the write gains by one.
-    pub(super) fn relay_for(&self, group: GroupId, leader: NodeId, command: &Bytes) -> Option<NodeId> {
-        if self.clock().distance().is_zero() || !self.has_early_answers() {
+    pub(super) fn relay_for(&self, group: GroupId, write: RelayedWrite, command: &Bytes) -> Option<NodeId> {
+        if !write.is_idempotent || self.clock().distance().is_zero() || !self.has_early_answers() {
             return None;
         }
         let map = self.map()?;
         let replicas = &map.shard(group)?.1.replicas;
-        let is_far = !self.0.near_nodes.load().contains(&leader);
+        let is_far = !self.0.near_nodes.load().contains(&write.leader);
         if !is_far || replicas.len() > MAX_EARLY_REPLICAS || replicas.contains(&self.me()) {
             return None;
         }

@@ -403,7 +403,7 @@ impl Router {
             local::write(self.replica(group, epoch)?, command, deadline).await
         } else {
             let write = RelayedWrite { leader: node, is_idempotent: request.is_idempotent() };
-            match self.relay_for(group, node, &command) {
+            match self.relay_for(group, write, &command) {
                 Some(relay) => Box::pin(self.write_through(relay, group, write, &command, deadline)).await,
                 None => self.write_at(group, write, &command, deadline).await,
             }
