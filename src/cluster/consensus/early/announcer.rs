@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    ops::RangeInclusive,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::SeqCst},
@@ -77,6 +78,18 @@ struct Offers {
 impl Entries {
     fn forget_up_to(&mut self, applied: u64) {
         self.appended.retain(|(id, _)| id.index > applied);
+    }
+
+    fn announced(&self, vote: &Vote, indexes: RangeInclusive<u64>, rows: &Footprint) -> Announced {
+        let mut announced = Announced::default();
+        let is_pending = |id: &LogId| id.leader_id == vote.leader_id && indexes.contains(&id.index);
+        for (id, offers) in self.appended.iter().filter(|(id, _)| is_pending(id)) {
+            announced.time = announced.time.max(offers.time);
+            if rows.overlaps(&offers.footprint) {
+                announced.index = id.index;
+            }
+        }
+        announced
     }
 }
 
@@ -174,23 +187,42 @@ impl Announcer {
     pub(crate) fn announced(&self, vote: &Vote, rows: impl FnOnce() -> Footprint) -> Announced {
         let last = self.announced.load(SeqCst);
         let applied = self.applied_index();
-        let mut announced = Announced::default();
         if last <= applied {
-            return announced;
+            return Announced::default();
         }
         let rows = rows();
-        let is_pending =
-            |id: &LogId| id.leader_id == vote.leader_id && (applied + 1..=last).contains(&id.index);
-        for (id, offers) in self.entries.lock().appended.iter().filter(|(id, _)| is_pending(id)) {
-            announced.time = announced.time.max(offers.time);
-            if rows.overlaps(&offers.footprint) {
-                announced.index = id.index;
-            }
-        }
-        announced
+        self.entries.lock().announced(vote, applied + 1..=last, &rows)
     }
 
     fn applied_index(&self) -> u64 {
         self.reader.applied().map_or(0, |id| id.index)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_store::types::leader_vote;
+
+    use super::*;
+
+    #[test]
+    fn a_read_waits_for_its_rows_and_takes_the_time_of_all_announced_entries() {
+        let vote = leader_vote(2, 1);
+        let entry = |(index, row, ms)| {
+            let offers = Offers { time: Timestamp(ms), footprint: Footprint::of([row]), callers: Vec::new() };
+            (LogId::new(vote.leader_id, index), offers)
+        };
+        // The leader's clock has stepped back before entry 7.
+        let appended = [(5, "ann", 10), (6, "bob", 30), (7, "ann", 20), (8, "cat", 40)].map(entry).into();
+        let entries = Entries { proposed: Vec::new(), appended };
+        let asked = |vote, rows| {
+            let Announced { index, time } = entries.announced(&vote, 5..=7, &rows);
+            (index, time.0)
+        };
+        assert_eq!(asked(vote, Footprint::of(["ann"])), (7, 30));
+        assert_eq!(asked(vote, Footprint::of(["bob"])), (6, 30));
+        assert_eq!(asked(vote, Footprint::of(["cat"])), (0, 30));
+        assert_eq!(asked(vote, Footprint::All), (7, 30));
+        assert_eq!(asked(leader_vote(3, 1), Footprint::All), (0, 0));
     }
 }
