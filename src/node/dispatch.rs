@@ -54,8 +54,8 @@ use crate::{
             recovery::{DiscardLog, GiveUp, Inspect, Reach},
             settings::GetSupported,
             shard::{
-                self, FindSplitPoint, MeasureShard, NeedsReplica, RelayedWrite, ReportFullReplicas,
-                ResetTime, ShardQuery, TransferLeadership,
+                self, FindSplitPoint, MeasureShard, NeedsReplica, ReportFullReplicas, ResetTime, ShardQuery,
+                TransferLeadership,
             },
             verify::{DescribeCopy, FenceReplica, HashReplica, PinReplicas, ReadCopy},
             watch::AwaitNews,
@@ -143,10 +143,10 @@ async fn handle(roles: &Roles, method: u8, body: Bytes, reply: &mut Reply) -> Re
             local::write_for(node.router.replica(group, node.epoch())?, command, caller, deadline).await
         }
         shard::RELAYED_WRITE | shard::TIMED_RELAYED_WRITE => {
-            let (_forwarded, mut body) = (node.forwarded.begin()?, body);
-            let write = RelayedWrite::take(&mut body)?;
-            let (group, deadline, command) = shard::decode_write(body)?;
-            Box::pin(node.router.relay_write(group, write, &command, deadline)).await
+            let _forwarded = node.forwarded.begin()?;
+            let (leader, write) = shard::decode_relayed(body)?;
+            let (group, deadline, command) = shard::decode_write(write)?;
+            Box::pin(node.router.relay_write((group, leader), &command, deadline)).await
         }
         shard::QUERY | shard::TIMED_QUERY => {
             let _forwarded = node.forwarded.begin()?;

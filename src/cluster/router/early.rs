@@ -22,7 +22,7 @@ use crate::{
         consensus::{early::Notice, group::Group},
         peer::Conn,
         replica::gate,
-        rpc::shard::{RelayedWrite, encode_write, encode_write_answer},
+        rpc::shard::{encode_relayed, encode_write, encode_write_answer},
     },
     runtime::metrics::EARLY_ANSWERS_TOTAL,
 };
@@ -53,14 +53,14 @@ impl Router {
         }
     }
 
-    /// Returns the relay for a write, if the write gains by one.
-    pub(super) fn relay_for(&self, group: GroupId, write: RelayedWrite, command: &Bytes) -> Option<NodeId> {
-        if !write.is_idempotent || self.clock().distance().is_zero() || !self.has_early_answers() {
+    /// Returns the relay for a write that may be repeated, if the write gains by one.
+    pub(super) fn relay_for(&self, (group, leader): (GroupId, NodeId), command: &Bytes) -> Option<NodeId> {
+        if self.clock().distance().is_zero() || !self.has_early_answers() {
             return None;
         }
         let map = self.map()?;
         let replicas = &map.shard(group)?.1.replicas;
-        let is_far = !self.0.near_nodes.load().contains(&write.leader);
+        let is_far = !self.0.near_nodes.load().contains(&leader);
         if !is_far || replicas.len() > MAX_EARLY_REPLICAS || replicas.contains(&self.me()) {
             return None;
         }
@@ -73,17 +73,15 @@ impl Router {
     pub(super) async fn write_through(
         &self,
         relay: NodeId,
-        group: GroupId,
-        write: RelayedWrite,
+        (group, leader): (GroupId, NodeId),
         command: &Bytes,
         deadline: Instant,
     ) -> Result<Bytes, Error> {
-        let kind = RequestKind::Write { is_idempotent: write.is_idempotent, is_relayed: true };
-        let call = write.before(&encode_write(group, deadline, command));
-        match self.call_replica((group, relay), kind, call, deadline).await {
+        let call = encode_relayed(leader, &encode_write(group, deadline, command));
+        match self.call_replica((group, relay), RequestKind::RelayedWrite, call, deadline).await {
             Err(Error::Unavailable(_)) if Instant::now() < deadline => {
                 self.0.unresponsive.insert(Callee::Node(relay));
-                self.write_at(group, write, command, deadline).await
+                self.write_at((group, leader), command, true, deadline).await
             }
             Err(error) if error.outcome() == Outcome::Unknown => {
                 self.0.unresponsive.insert(Callee::Node(relay));
@@ -94,30 +92,17 @@ impl Router {
     }
 
     /// Passes another node's write on. A relay that is cut off from the leader refuses it, because the write
-    /// would otherwise be in doubt although its gateway may reach the leader.
+    /// would otherwise wait in vain although its gateway may reach the leader.
     pub(crate) async fn relay_write(
         &self,
-        group: GroupId,
-        write: RelayedWrite,
+        (group, leader): (GroupId, NodeId),
         command: &Bytes,
         deadline: Instant,
     ) -> Result<Bytes, Error> {
-        let follows = |replica: Arc<Group>| replica.leader() == Some(write.leader) && replica.hears_leader();
+        let follows = |replica: Arc<Group>| replica.leader() == Some(leader) && replica.hears_leader();
         if !self.0.host.get(group).is_some_and(follows) {
             return Err(Error::Unavailable("the replica of this zone does not hear that leader".into()));
         }
-        self.write_at(group, write, command, deadline).await
-    }
-
-    /// Sends a write straight to its leader.
-    pub(super) async fn write_at(
-        &self,
-        group: GroupId,
-        write: RelayedWrite,
-        command: &Bytes,
-        deadline: Instant,
-    ) -> Result<Bytes, Error> {
-        let kind = RequestKind::Write { is_idempotent: write.is_idempotent, is_relayed: false };
-        self.call_replica((group, write.leader), kind, encode_write(group, deadline, command), deadline).await
+        self.write_at((group, leader), command, true, deadline).await
     }
 }

@@ -26,7 +26,7 @@ use crate::{
             EncodedCall, Rpc as _, decode_reply, decode_result,
             shard::{
                 NeedsReplica, QUERY, RELAYED_WRITE, TIMED_QUERY, TIMED_RELAYED_WRITE, TIMED_WRITE, WRITE,
-                take_phases,
+                encode_write, take_phases,
             },
             watch::{AwaitNews, News},
         },
@@ -58,9 +58,9 @@ const LEADER_CHECK_TIMEOUT: Duration = Duration::from_millis(300);
 pub(super) enum RequestKind {
     Write {
         is_idempotent: bool,
-        /// Whether the node passes it on to the leader.
-        is_relayed: bool,
     },
+    /// A write that may be repeated, and that the node passes on to the leader.
+    RelayedWrite,
     Query,
     /// A query that waits for changes. Its time says nothing about the node that has it.
     Wait,
@@ -83,7 +83,9 @@ struct Forwarded {
 impl Drop for Forwarded {
     fn drop(&mut self) {
         match self.request {
-            RequestKind::Write { .. } => latency::FORWARDED_WRITE.record(self.since.elapsed()),
+            RequestKind::Write { .. } | RequestKind::RelayedWrite => {
+                latency::FORWARDED_WRITE.record(self.since.elapsed())
+            }
             RequestKind::Query => latency::FORWARDED_READ.record(self.since.elapsed()),
             RequestKind::Wait | RequestKind::News => {}
         }
@@ -104,8 +106,8 @@ impl Router {
             .filter(|_| !request.waits())
             .filter(|_| self.0.links.cluster_version() >= Some(ClusterVersion::PLANS_AND_MERGES));
         let method = match request {
-            RequestKind::Write { is_relayed: true, .. } if timer.is_some() => TIMED_RELAYED_WRITE,
-            RequestKind::Write { is_relayed: true, .. } => RELAYED_WRITE,
+            RequestKind::RelayedWrite if timer.is_some() => TIMED_RELAYED_WRITE,
+            RequestKind::RelayedWrite => RELAYED_WRITE,
             RequestKind::Write { .. } if timer.is_some() => TIMED_WRITE,
             RequestKind::Query if timer.is_some() => TIMED_QUERY,
             RequestKind::Write { .. } => WRITE,
@@ -137,8 +139,12 @@ impl Router {
                 unresponsive_since = None;
                 continue;
             }
-            let RequestKind::Write { is_idempotent, .. } = request else {
-                return Err(Error::Unavailable(format!("node {node} no longer responds")));
+            let is_idempotent = match request {
+                RequestKind::Write { is_idempotent } => is_idempotent,
+                RequestKind::RelayedWrite => true,
+                RequestKind::Query | RequestKind::Wait | RequestKind::News => {
+                    return Err(Error::Unavailable(format!("node {node} no longer responds")));
+                }
             };
             let waited = unresponsive_since.get_or_insert_with(Instant::now).elapsed();
             match self.heard_leader(group).filter(|leader| *leader != node) {
@@ -151,6 +157,18 @@ impl Router {
                 None => self.find_leader(group, node),
             }
         }
+    }
+
+    /// Sends a write straight to the leader of its shard.
+    pub(super) async fn write_at(
+        &self,
+        (group, leader): (GroupId, NodeId),
+        command: &Bytes,
+        is_idempotent: bool,
+        deadline: Instant,
+    ) -> Result<Bytes, Error> {
+        let call = encode_write(group, deadline, command);
+        self.call_replica((group, leader), RequestKind::Write { is_idempotent }, call, deadline).await
     }
 
     /// Waits for news at a node, which may be this one, for as long as that node responds.

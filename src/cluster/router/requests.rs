@@ -31,8 +31,7 @@ use crate::{
     cluster::{
         replica::{ShardReplica, gate, local},
         rpc::shard::{
-            Consistency, Covered, QueryResponse, RelayedWrite, ShardQuery, decode_shard_response,
-            decode_write_reply,
+            Consistency, Covered, QueryResponse, ShardQuery, decode_shard_response, decode_write_reply,
         },
     },
     runtime::trace::{self, Phase},
@@ -402,10 +401,10 @@ impl Router {
         let reply = if is_local {
             local::write(self.replica(group, epoch)?, command, deadline).await
         } else {
-            let write = RelayedWrite { leader: node, is_idempotent: request.is_idempotent() };
-            match self.relay_for(group, write, &command) {
-                Some(relay) => Box::pin(self.write_through(relay, group, write, &command, deadline)).await,
-                None => self.write_at(group, write, &command, deadline).await,
+            let is_idempotent = request.is_idempotent();
+            match is_idempotent.then(|| self.relay_for((group, node), &command)).flatten() {
+                Some(relay) => Box::pin(self.write_through(relay, (group, node), &command, deadline)).await,
+                None => self.write_at((group, node), &command, is_idempotent, deadline).await,
             }
         };
         reply.map(|reply| ShardReply::Command(reply, key_range))

@@ -38,7 +38,7 @@ pub const TIMED_WRITE: u8 = 212;
 /// Method number of a query whose reply begins with its phases.
 pub const TIMED_QUERY: u8 = 213;
 
-/// Method numbers of a write that a replica passes on to the leader ([`RelayedWrite`]).
+/// Method numbers of a write that a replica passes on to the leader, from cluster version 14.
 pub(crate) const RELAYED_WRITE: u8 = 214;
 pub(crate) const TIMED_RELAYED_WRITE: u8 = 215;
 
@@ -347,25 +347,14 @@ pub fn decode_write(mut body: Bytes) -> Result<(GroupId, Instant, Bytes), Error>
     Ok((group, deadline, body))
 }
 
-/// What goes before a write that a replica passes on. It needs cluster version 14.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RelayedWrite {
-    pub(crate) leader: NodeId,
-    pub(crate) is_idempotent: bool,
+/// Encodes a write that a replica is to pass on: `leader u64 | write`. Such a write may be repeated.
+pub(crate) fn encode_relayed(leader: NodeId, write: &[u8]) -> Bytes {
+    [&leader.0.to_le_bytes(), write].concat().into()
 }
 
-impl RelayedWrite {
-    /// Puts it before the output of [`encode_write`].
-    pub(crate) fn before(self, write: &[u8]) -> Bytes {
-        [&encode(&self), write].concat().into()
-    }
-
-    /// Takes it off such a message.
-    pub(crate) fn take(body: &mut Bytes) -> Result<Self, Error> {
-        let (relayed, write) = postcard::take_from_bytes(body).map_err(|_| malformed())?;
-        *body = body.slice_ref(write);
-        Ok(relayed)
-    }
+/// Decodes the output of [`encode_relayed`].
+pub(crate) fn decode_relayed(mut body: Bytes) -> Result<(NodeId, Bytes), Error> {
+    Ok((NodeId(body.try_get_u64_le().map_err(|_| malformed())?), body))
 }
 
 /// Encodes a shard's reply as its leader would for a call of this method; `None` if the call is no write.
@@ -517,10 +506,10 @@ mod tests {
     #[test]
     fn a_relayed_write_has_fixed_bytes() {
         assert_eq!((RELAYED_WRITE, TIMED_RELAYED_WRITE), (214, 215));
-        let relayed = RelayedWrite { leader: NodeId(7), is_idempotent: true };
-        let mut body = relayed.before(b"w");
-        check(&body, "07 01 | 'w'");
-        assert_eq!((RelayedWrite::take(&mut body), &body[..]), (Ok(relayed), &b"w"[..]));
+        let body = encode_relayed(NodeId(7), b"w");
+        check(&body, "0700000000000000 | 'w'");
+        assert_eq!(decode_relayed(body.slice(..7)), Err(malformed()));
+        assert_eq!(decode_relayed(body), Ok((NodeId(7), "w".into())));
     }
 
     #[test]
