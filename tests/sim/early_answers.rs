@@ -24,7 +24,7 @@ use super::{
     net::NodeIndex,
     regions::Regions,
     requests::{self, command, only_shard, run_on, spawn_on, wait_for},
-    scenario::{FOR_GOOD_MS, leader, one_shard, play, violation, write},
+    scenario::{FOR_GOOD_MS, leader, one_shard, play, play_cases, violation, write},
     world::{Failure, Spec, World},
 };
 
@@ -218,21 +218,48 @@ fn the_setting_turns_early_answers_off() {
     });
 }
 
+/// Returns the leader, a replica in another zone, and a gateway beside it that has written through it.
+fn prepare_relay(world: &mut World) -> Result<[NodeIndex; 3], Failure> {
+    let Cast { lead, gateway: relay, .. } = prepare(world)?;
+    let is_beside = |at: &NodeIndex| *at != relay && world.zone(*at) == world.zone(relay);
+    let gateway = world.workers().into_iter().find(is_beside).unwrap();
+    // The first write connects to the relay.
+    round_trips_of_put(world, gateway)?;
+    assert_eq!(round_trips_of_put(world, gateway)?, 1);
+    Ok([lead, relay, gateway])
+}
+
 #[test]
-fn a_gateway_without_a_replica_writes_through_the_one_in_its_zone() {
-    play("a relay", 2, &spec(6, 3), |world, _| {
-        let Cast { lead, gateway: relay, .. } = prepare(world)?;
-        let is_beside = |at: &NodeIndex| *at != relay && world.zone(*at) == world.zone(relay);
-        let gateway = world.workers().into_iter().find(is_beside).unwrap();
-        // The first write connects to the relay.
-        round_trips_of_put(world, gateway)?;
-        assert_eq!(round_trips_of_put(world, gateway)?, 1);
-        world.net.set_cut(relay, lead, true);
-        world.net.set_cut(lead, relay, true);
-        world.ticks(CHANGE_MS)?;
+fn a_write_passes_a_relay_that_is_cut_off_paused_or_dead() {
+    play_cases("a relay fails", 3, &spec(6, 3), |world, seed| {
+        let [lead, relay, gateway] = prepare_relay(world)?;
+        match seed % 3 {
+            0 => [(relay, lead), (lead, relay)]
+                .into_iter()
+                .for_each(|(from, to)| world.net.set_cut(from, to, true)),
+            1 => world.pause(relay, CHANGE_MS),
+            _ => world.crash(relay, Crash::Killed, FOR_GOOD_MS)?,
+        }
+        // The relay has the write alone for four round trips.
+        let first = round_trips_of_put(world, gateway)?;
+        assert!(first <= 6, "{first}");
         assert_eq!(round_trips_of_put(world, gateway)?, 2);
-        world.crash(relay, Crash::Killed, FOR_GOOD_MS)?;
-        world.ticks(ANSWER_MS)?;
-        round_trips_of_put(world, gateway).map(drop)
+        Ok(())
+    });
+}
+
+#[test]
+fn reads_stay_at_a_relay_whose_leader_is_silent() {
+    play("a relay's leader fails", 2, &spec(6, 3), |world, _| {
+        let [lead, relay, gateway] = prepare_relay(world)?;
+        world.net.set_cut(lead, relay, true);
+        for _ in 0..20 {
+            round_trips_of_put(world, gateway)?;
+            let began = world.now;
+            let read = |node, deadline| requests::read(node, ROW.into(), Consistency::Stale, deadline);
+            run_on(world, gateway, read)?.map_err(violation)?;
+            assert!(world.now - began < ROUND_TRIP_MS / 2, "the read has left its zone");
+        }
+        Ok(())
     });
 }

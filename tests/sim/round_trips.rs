@@ -13,7 +13,7 @@ use quoring::cluster::router::{
     },
 };
 use quoring_api::{
-    command::{Command, IdempotencyKey, QueryResult, Timestamp},
+    command::{Action, Command, IdempotencyKey, QueryResult, Timestamp},
     error::Error,
     ids::{GroupId, Position},
 };
@@ -27,7 +27,7 @@ use super::{
     lease_faults::{apply, grant, leased_write, must, name},
     net::NodeIndex,
     regions::Regions,
-    requests::{cell, command, run_on, spawn_on, wait_for},
+    requests::{COLUMN, cell, command, run_on, spawn_on, wait_for},
     rng,
     scenario::{FOR_GOOD_MS, leader, play, violation, write},
     transactions::requests::{position, transact},
@@ -202,6 +202,28 @@ fn a_get_at_the_leader_does_not_wait_for_the_gets_before_it() {
         for mut caller in callers {
             assert_eq!(wait_for(stage.world, &mut caller)?, Ok(1));
         }
+        Ok(())
+    });
+}
+
+/// A read that missed the answered put would fail its confirmation, and begin again.
+#[test]
+fn a_transaction_that_reads_waits_for_a_put_in_flight() {
+    on_stage("round trips of a read behind a put", |stage| {
+        let rows = [B, C].map(|shard| stage.row(shard));
+        let row = rows[0].clone();
+        drop(spawn_on(stage.world, stage.leaders[A], |node, deadline| {
+            put(node.router().clone(), row, deadline)
+        }));
+        stage.world.ticks(ROUND_TRIP_MS / 4)?;
+        let began = stage.world.now;
+        let mut gets: Vec<_> = rows.iter().flat_map(|row| command(row, "").writes).collect();
+        gets.iter_mut().for_each(|get| get.ops[0].action = Action::Get { column: COLUMN.into() });
+        let told = run_on(stage.world, stage.leaders[A], |node, deadline| async move {
+            transact(node.router(), gets, None, deadline).await.map(drop)
+        });
+        told?.map_err(violation)?;
+        assert_eq!(count(stage.world.now - began), 3);
         Ok(())
     });
 }

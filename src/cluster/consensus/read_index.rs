@@ -104,6 +104,16 @@ impl Group {
         if self.leadership() == Some(lead) { Ok(announced.time) } else { Err(self.not_leader()) }
     }
 
+    /// Waits for the announced entries that have these rows, but confirms no leadership.
+    pub(crate) async fn await_announced(
+        &self,
+        rows: impl FnOnce() -> Footprint,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let Some(lead) = self.leadership() else { return Ok(()) };
+        self.await_index(lead, self.announcer.announced(&lead.vote, rows).index, deadline).await
+    }
+
     /// Returns whether this replica is a voter, and applies by the deadline every write that was acknowledged
     /// before this call.
     pub async fn catches_up(&self, deadline: Instant) -> bool {

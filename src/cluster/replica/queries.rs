@@ -67,6 +67,9 @@ pub(crate) async fn answer(
             // Only a leader can confirm the read. At any other replica, the barrier gives the error.
             if !facts.is_tentative || !group.is_leader() || group.has_lost_quorum() {
                 announced_time = group.read_barrier_for(|| query.footprint(), confirmation, deadline).await?;
+            } else {
+                // The confirmation will see these entries, and would fail if the read had missed them.
+                group.await_announced(|| query.footprint(), deadline).await?;
             }
             if facts.needs_present_time && group.holds().prelude.is_pausing() {
                 Box::pin(group.commit_time(deadline)).await?;

@@ -6,15 +6,16 @@
 //! Only a write that may be repeated takes that way. A relay that fails would leave any other write in doubt,
 //! although its gateway and its leader are healthy.
 
-use std::sync::Arc;
+use std::{future::ready, sync::Arc};
 
 use bytes::Bytes;
+use futures_util::{FutureExt as _, future::select};
 use quoring_api::{
     error::{Error, Outcome},
     format::ClusterVersion,
     ids::{GroupId, NodeId},
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{forward::RequestKind, state::Router, unresponsive::Callee};
 use crate::{
@@ -22,13 +23,17 @@ use crate::{
         consensus::{early::Notice, group::Group},
         peer::Conn,
         replica::gate,
-        rpc::shard::{encode_relayed, encode_write, encode_write_answer},
+        rpc::shard::{encode_relayed, encode_write, encode_write_answer, is_provisional},
     },
     runtime::metrics::EARLY_ANSWERS_TOTAL,
 };
 
 /// With more replicas, a follower and its leader are no majority.
 const MAX_EARLY_REPLICAS: usize = 3;
+
+/// The time for which only the relay has a write, in distances. Without an early answer, a write takes two
+/// round trips.
+const RELAY_DISTANCES: u32 = 2;
 
 impl Router {
     /// Returns whether every node knows early answers, and the setting allows them.
@@ -64,12 +69,17 @@ impl Router {
         if !is_far || replicas.len() > MAX_EARLY_REPLICAS || replicas.contains(&self.me()) {
             return None;
         }
-        let relay = self.near_replica(group, replicas).filter(|relay| !self.is_avoided(*relay))?;
+        let is_fit =
+            |relay: &NodeId| !self.is_avoided(*relay) && !self.0.unresponsive.contains(Callee::Relay(group));
+        let relay = self.near_replica(group, replicas).filter(is_fit)?;
         gate::decode(command).ok()?.footprint().map(|_| relay)
     }
 
-    /// Sends a write through a relay. If that fails without an effect, this node tries the leader itself,
+    /// Sends a write through a relay. If that fails or is slow, the write also goes straight to the leader,
     /// which the relay alone may be cut off from.
+    ///
+    /// The first final reply wins. Any other result counts only once both ways have ended, because the write
+    /// may still take effect on the other one.
     pub(super) async fn write_through(
         &self,
         relay: NodeId,
@@ -78,17 +88,27 @@ impl Router {
         deadline: Instant,
     ) -> Result<Bytes, Error> {
         let call = encode_relayed(leader, &encode_write(group, deadline, command));
-        match self.call_replica((group, relay), RequestKind::RelayedWrite, call, deadline).await {
-            Err(Error::Unavailable(_)) if Instant::now() < deadline => {
-                self.0.unresponsive.insert(Callee::Node(relay));
-                self.write_at((group, leader), command, true, deadline).await
+        let mut relayed =
+            self.call_replica((group, relay), RequestKind::RelayedWrite, call, deadline).boxed();
+        let is_unknown =
+            |result: &Result<_, Error>| result.as_ref().is_err_and(|it| it.outcome() == Outcome::Unknown);
+        match timeout(RELAY_DISTANCES * self.clock().distance(), &mut relayed).await {
+            Ok(failed) if is_unknown(&failed) || matches!(failed, Err(Error::Unavailable(_))) => {
+                relayed = ready(failed).boxed();
             }
-            Err(error) if error.outcome() == Outcome::Unknown => {
-                self.0.unresponsive.insert(Callee::Node(relay));
-                Err(error)
-            }
-            reply => reply,
+            Ok(reply) => return reply,
+            Err(_) => {}
         }
+        // The leader may be at fault, so the relay's node stays in use for other shards and for reads.
+        self.0.unresponsive.insert(Callee::Relay(group));
+        let direct = self.write_at((group, leader), command, true, deadline).boxed();
+        let is_final = |result: &Result<Bytes, _>| result.as_ref().is_ok_and(|reply| !is_provisional(reply));
+        let (first, other) = select(relayed, direct).await.factor_first();
+        if is_final(&first) {
+            return first;
+        }
+        let second = other.await;
+        if is_unknown(&first) && !is_final(&second) { first } else { second }
     }
 
     /// Passes another node's write on. A relay that is cut off from the leader refuses it, because the write

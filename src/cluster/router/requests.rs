@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use quoring_api::{
     changes::Scope,
-    command::{Command, Import, Reply, Version, WriteResult},
+    command::{Command, Import, Reply, Version},
     error::{Attempts, Error, Outcome},
     format::ClusterVersion,
     ids::{Epoch, GroupId, KeyRange, NodeId},
@@ -32,6 +32,7 @@ use crate::{
         replica::{ShardReplica, gate, local},
         rpc::shard::{
             Consistency, Covered, QueryResponse, ShardQuery, decode_shard_response, decode_write_reply,
+            is_provisional,
         },
     },
     runtime::trace::{self, Phase},
@@ -91,16 +92,6 @@ pub(super) enum ShardReply {
 }
 
 impl ShardReply {
-    /// Returns whether a quota or a lock has refused a row. No idempotency record keeps that refusal, so it
-    /// does not stop an earlier attempt that is still on its way.
-    fn is_provisional(&self) -> bool {
-        let ShardReply::Command(reply, _) = self else { return false };
-        match decode_write_reply(reply).map(|(reply, _)| reply) {
-            Ok(Reply::Done(results)) => results.contains(&WriteResult::OverQuota),
-            reply => matches!(reply, Ok(Reply::Locked)),
-        }
-    }
-
     fn into_reply(self) -> Result<(Reply, Option<Covered>), Error> {
         self.decode(decode_write_reply)
     }
@@ -331,7 +322,9 @@ impl Router {
                             self.set_leader_hint(group, Some(node));
                         }
                         return match attempts.in_doubt() {
-                            Some(error) if done.is_provisional() => Err(error.clone()),
+                            Some(error) if matches!(&done, ShardReply::Command(reply, _) if is_provisional(reply)) => {
+                                Err(error.clone())
+                            }
                             _ => Ok(done),
                         };
                     }

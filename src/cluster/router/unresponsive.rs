@@ -17,6 +17,8 @@ pub(super) enum Callee {
     /// Any replica.
     Shard(GroupId),
     Node(NodeId),
+    /// The way to a shard's leader through the replica of this zone.
+    Relay(GroupId),
 }
 
 /// The callees that did not answer within the last [`UNRESPONSIVE_TTL`].

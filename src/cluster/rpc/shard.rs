@@ -8,7 +8,10 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 pub use quoring_api::command::encode_command;
 use quoring_api::{
-    command::{Cell, Columns, Missing, Query, QueryResult, Reply, RowSet, Scan, ScannedRow, Usage, Version},
+    command::{
+        Cell, Columns, Missing, Query, QueryResult, Reply, RowSet, Scan, ScannedRow, Usage, Version,
+        WriteResult,
+    },
     error::Error,
     ids::{Epoch, GroupId, KeyRange, NodeId, Position},
 };
@@ -449,6 +452,15 @@ pub(crate) fn decode_shard_response(bytes: &[u8]) -> Result<(Response, Option<Ve
     match Response::decode(bytes).map_err(|_| unreadable())? {
         (Response::Forgotten, _) => Err(error_text::forgotten()),
         decoded => Ok(decoded),
+    }
+}
+
+/// Returns whether a quota or a lock has refused a row. No idempotency record keeps that refusal, so it does
+/// not stop an earlier attempt that is still on its way.
+pub(crate) fn is_provisional(reply: &[u8]) -> bool {
+    match decode_write_reply(reply).map(|(reply, _)| reply) {
+        Ok(Reply::Done(results)) => results.contains(&WriteResult::OverQuota),
+        reply => matches!(reply, Ok(Reply::Locked)),
     }
 }
 
