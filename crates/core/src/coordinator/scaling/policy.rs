@@ -147,9 +147,9 @@ impl<'s> Scaler<'s> {
     }
 
     fn keeps_one_shard(&self) -> bool {
-        split_size::has_one_shard(self.map)
-            && self.workers <= self.map.settings.replication as usize
-            && !self.rest.saturation.is_reached()
+        let has_spare_workers =
+            self.workers > self.map.settings.replication as usize && self.rest.have_served_together(self.map);
+        split_size::has_one_shard(self.map) && !has_spare_workers && !self.rest.saturation.is_reached()
     }
 
     fn hot_shards(&self) -> Option<Vec<(GroupId, usize)>> {

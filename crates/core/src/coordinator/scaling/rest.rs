@@ -116,6 +116,12 @@ impl Rest {
         (is_known && is_due && !serving.is_empty()).then_some(serving.len())
     }
 
+    /// Returns whether all serving workers have been alive at one time. A worker that has died counts as
+    /// serving until `inactive_after`, which may be after its replacement has joined.
+    pub(super) fn have_served_together(&self, map: &ClusterMap) -> bool {
+        self.has_lasted(self.serving.1, map.settings.inactive_after_ms + map.settings.ping_interval_ms)
+    }
+
     /// Returns whether a merge may hold requests now. All workers have been fit for `replace_after`, the map
     /// has not changed since their last heartbeats, and every shard is in place.
     pub(super) fn allows_merge(&self, map: &ClusterMap, observed: &Observed) -> bool {

@@ -45,6 +45,14 @@ fn the_replacement_of_a_dead_worker_splits_nothing() {
 }
 
 #[test]
+fn a_dead_worker_that_still_counts_as_alive_splits_nothing() {
+    let mut cluster = cluster(MIB);
+    cluster.join(1);
+    cluster.place();
+    assert_eq!(cluster.next_after(cluster.map().settings.inactive_after_ms), None);
+}
+
+#[test]
 fn it_splits_once_its_leader_has_been_saturated_for_a_minute() {
     let mut cluster = cluster(MIB);
     for (percent, seconds) in [(85, 600), (100, 50), (100, 50)] {
