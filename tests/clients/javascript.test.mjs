@@ -100,6 +100,7 @@ test("a lock whose lease was copied is not released ahead of that lease", async 
   };
   const held = await connect(undefined, { fetch: recording }).lock("javascript/cells");
   assert.match({ ...held }.lease, /^[0-9a-f]+$/);
+  assert.equal(new Proxy(held, {}).lease, held.lease);
   await held.release();
   assert.deepEqual(deleted, ["leases"]);
 });

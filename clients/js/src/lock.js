@@ -59,9 +59,9 @@ export class HeldLock {
     this.name = name;
     this.token = token;
     keeper.soleLock = lockPath(name);
-    // A copy of the lock's members has the lease, too.
-    const lease = Object.getOwnPropertyDescriptor(HeldLock.prototype, "lease");
-    Object.defineProperty(this, "lease", { ...lease, enumerable: true });
+    // A copy of the lock's members has the lease too, and so does a proxy, which has no private members.
+    const get = Object.getOwnPropertyDescriptor(HeldLock.prototype, "lease")?.get?.bind(this);
+    Object.defineProperty(this, "lease", { get, enumerable: true });
     this.#view = view;
     this.#keeper = keeper;
     this.#observe();
