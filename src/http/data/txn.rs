@@ -2,6 +2,9 @@
 //! request into a plan, and its results into the response. The protocol is in
 //! [`crate::cluster::router::across::txn`].
 
+use std::sync::Arc;
+
+use futures_util::future::{OptionFuture, join};
 use quoring_api::{
     command::{IdempotencyKey, Timestamp},
     format::ClusterVersion,
@@ -10,6 +13,7 @@ use quoring_api::{
 };
 use quoring_core::{
     auth::DataRight,
+    ring::map::IndexedMap,
     shard::ranges::{Found, MAX_UNPREVIEWED_BYTES},
 };
 use serde::Serialize;
@@ -89,13 +93,16 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     }
     let mut memory = ResultMemory::new(&call, txn.then.len())?;
     let folder = folder_of_claim(&call, &txn);
-    let (idempotency_key, claim) = key_and_claim(&mut call, "txn", folder)?;
+    let (idempotency_key, mut claim) = key_and_claim(&mut call, "txn", folder)?;
+    // The only shard's record shows a key that is used again, so nothing waits for the claim. The claim is
+    // still made, or another body could take it after a split, and the true repeat would be refused.
+    let beside = claim.take_if(|_| call.backend().map().is_some_and(|map| map.shards.len() == 1));
+    let (_, ran) =
+        join(OptionFuture::from(beside), run(&call, &txn, idempotency_key, claim, &mut memory)).await;
     let Ran { mut results, may_refuse, memory_of_lists } =
-        run(&call, &txn, idempotency_key, claim, &mut memory).await.map_err(|problem| {
-            match problem.failed.as_ref().map(|failed| failed.item) {
-                Some(item) => problem.about(item),
-                None => problem,
-            }
+        ran.map_err(|problem| match problem.failed.as_ref().map(|failed| failed.item) {
+            Some(item) => problem.about(item),
+            None => problem,
         })?;
     let (mut cells, mut statuses) = (Vec::new(), Vec::new());
     for (op, result) in txn.then.iter().zip(&mut results) {
@@ -205,8 +212,7 @@ fn results(
 }
 
 /// Returns the folder in which a transaction claims its key. A folder within one shard needs no claim: that
-/// shard is the home of all the folder's transactions, so its records show a key that is used again. The same
-/// goes for a cluster with one shard.
+/// shard is the home of all the folder's transactions, so its records show a key that is used again.
 fn folder_of_claim<'t>(call: &Call, txn: &'t Txn) -> Option<&'t str> {
     let checked = txn.checks.iter().filter_map(|test| match test {
         Test::Cell(check) => Some(&*check.cell.row),
@@ -215,10 +221,10 @@ fn folder_of_claim<'t>(call: &Call, txn: &'t Txn) -> Option<&'t str> {
     let listed = txn.ranges().map(|(_, range)| txn_ranges::folder(range));
     let named = txn.then.iter().filter(|op| op.list().is_none()).map(TxnOp::row);
     let folder = claim_folder(call, checked.chain(named).chain(listed));
-    let needs_none = call.backend().map().is_some_and(|map| {
-        let is_in_one_shard = || map.arcs_in(map.partitioner().arc_of_prefix(folder)).nth(1).is_none();
-        map.shards.len() == 1 || (!folder.is_empty() && !txn.has_leases() && is_in_one_shard())
-    });
+    let is_in_one_shard =
+        |map: Arc<IndexedMap>| map.arcs_in(map.partitioner().arc_of_prefix(folder)).nth(1).is_none();
+    let needs_none =
+        !folder.is_empty() && !txn.has_leases() && call.backend().map().is_some_and(is_in_one_shard);
     (!needs_none).then_some(folder)
 }
 

@@ -148,16 +148,18 @@ async fn a_random_key_is_not_claimed_and_applies_once() {
 }
 
 #[tokio::test]
-async fn one_shard_needs_no_claim_and_knows_the_key_after_a_split() {
+async fn a_key_from_the_only_shard_stays_with_its_body_after_a_split() {
     let server = Server::over(Model::new(Partitioner::Ordered, &[0])).await;
     let send = async |ops: Value| {
         let body = json!({ "then": ops }).to_string();
         server.send("POST", "/txn", &[("idempotency-key", "k")], body.as_bytes()).await
     };
     let first = send(json!([add("0", 1), add("é", 1)])).await.ok();
-    assert_eq!(server.model.proposals(), 1);
     send(json!([add("a", 5)])).await.problem(422);
     server.model.part(1 << 63);
+    for row in ["a", "é"] {
+        send(json!([add(row, 5)])).await.problem(422);
+    }
     assert_eq!(send(json!([add("0", 1), add("é", 1)])).await.body, first.body);
     assert_eq!(server.values().await, json!(["1", null, "1"]));
 }
