@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use quoring::runtime::clock::agreement::{MAX_ROUND_TRIP_MS, SAMPLE_TTL_MS};
 use quoring_api::{
     command::Reply,
     error::{Error, Outcome},
@@ -82,6 +83,27 @@ fn large_value_at_the_leader_causes_no_election() {
 #[test]
 fn large_value_at_another_node_is_forwarded_and_committed() {
     play("large elsewhere", 1, &one_shard(3), |world, _| put_large(world, false));
+}
+
+/// No reply about a clock is quick enough for a sample.
+#[test]
+fn writes_go_on_while_every_round_trip_is_slow() {
+    play("only slow replies", 2, &one_shard(3), |world, _| {
+        write(world, 1, "small", 1)?;
+        let (leader, _) = world.leader(only_shard(world)).expect("it is led");
+        for follower in world.workers().into_iter().filter(|at| *at != leader) {
+            world.net.set_delay(follower, leader, MAX_ROUND_TRIP_MS + 100..=MAX_ROUND_TRIP_MS + 200);
+        }
+        let end = world.now + 2 * SAMPLE_TTL_MS;
+        while world.now < end {
+            let mut answer = begin_put(world, leader, "small", 1, requests::ANSWER_MS);
+            requests::wait_for(world, &mut answer)?.map_err(violation)?;
+            if world.leader(only_shard(world)).is_none_or(|(at, _)| at != leader) {
+                return Err(violation("the leader has given way"));
+            }
+        }
+        Ok(())
+    });
 }
 
 /// Begins a write of a value that reads as the number 0.

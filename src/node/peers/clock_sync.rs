@@ -28,7 +28,7 @@ use crate::{
         replica::ShardReplica,
     },
     node::state::{Node, UNFIT_TRANSFER_TIMEOUT},
-    runtime::clock::agreement::{MAX_ROUND_TRIP_MS, Voters},
+    runtime::clock::agreement::{MAX_ROUND_TRIP_MS, SAMPLE_TTL_MS, Voters},
 };
 
 /// Interval between evaluations of the samples.
@@ -48,6 +48,8 @@ struct Polls {
     last: BTreeMap<NodeId, Instant>,
     /// Nodes that have not answered yet.
     in_flight: BTreeSet<NodeId>,
+    /// Nodes that have not answered the call for a slow sample yet.
+    slow: BTreeSet<NodeId>,
 }
 
 /// Exchanges clocks with the other nodes, and hands over the groups that this node's clock is unfit for, as
@@ -129,8 +131,12 @@ fn poll(node: &Arc<Node>, peer: NodeId, polls: &Arc<Mutex<Polls>>, news: &Arc<No
     let (tasks, node, polls, news) = (&node.tasks, node.clone(), polls.clone(), news.clone());
     tasks.spawn("read a clock", async move {
         let (sent, sent_ms) = (Instant::now(), node.host.clock().elapsed_ms());
-        let answer = node.router.fetch_clock(peer, sent + Duration::from_millis(MAX_ROUND_TRIP_MS)).await;
+        let deadline = sent + Duration::from_millis(MAX_ROUND_TRIP_MS);
+        let answer = node.router.fetch_clock(peer, deadline).await;
         polls.lock().in_flight.remove(&peer);
+        if Instant::now() >= deadline {
+            poll_slowly(&node, peer, &polls);
+        }
         if matches!(answer, Ok(_) | Err(Error::Busy(_))) {
             node.contacts.lock().record_reply(peer);
         }
@@ -151,5 +157,24 @@ fn poll(node: &Arc<Node>, peer: NodeId, polls: &Arc<Mutex<Polls>>, news: &Arc<No
             }
             Err(_) => tracing::debug!(%peer, "no reply about the clock"),
         }
+    });
+}
+
+/// Asks a node that has not answered in time again, and waits as long as a sample counts. Otherwise a leader
+/// behind saturated links would stop its writes, although the links still carry them.
+fn poll_slowly(node: &Arc<Node>, peer: NodeId, polls: &Arc<Mutex<Polls>>) {
+    if !polls.lock().slow.insert(peer) {
+        return;
+    }
+    let tasks = &node.tasks;
+    let node = node.clone();
+    let polls = polls.clone();
+    tasks.spawn("read a clock slowly", async move {
+        let sent_ms = node.host.clock().elapsed_ms();
+        let deadline = Instant::now() + Duration::from_millis(SAMPLE_TTL_MS);
+        if let Ok(reading) = node.router.fetch_clock(peer, deadline).await {
+            node.host.clock().record_slow_sample(peer, sent_ms, reading.stamp.unwrap_or(reading.wall));
+        }
+        polls.lock().slow.remove(&peer);
     });
 }

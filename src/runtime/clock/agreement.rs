@@ -21,6 +21,10 @@
 //! - A group's leader timestamps entries while the clocks of a majority of voters confirm its stamp.
 //!
 //! A sample may be wrong by half of the round trip, which is at most [`MAX_ROUND_TRIP_MS`].
+//!
+//! A saturated link may delay every reply beyond that. Such a *slow sample* moves no stamp. It can still
+//! confirm one, if the difference leaves room for its larger error. For example, a reply after 5 s may be
+//! wrong by 2 s more than a sample, so it confirms a stamp that is at most 58 s away, and not 60 s.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,6 +62,24 @@ pub(super) struct ClockSample {
     pub(super) stamp: Option<i64>,
 }
 
+/// The time of another node from a reply that may have been too slow for a [`ClockSample`].
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SlowSample {
+    /// When the node was asked, by this node's elapsed time.
+    pub(super) sent_ms: u64,
+    pub(super) round_trip_ms: u64,
+    /// The node's stamp, or else its wall clock, as an offset at the middle of the round trip.
+    pub(super) time: i64,
+}
+
+impl SlowSample {
+    fn confirms(&self, now_ms: u64, stamp: i64) -> bool {
+        let further_error_ms = self.round_trip_ms.saturating_sub(MAX_ROUND_TRIP_MS).div_ceil(2);
+        now_ms.saturating_sub(self.sent_ms) <= SAMPLE_TTL_MS
+            && self.time.abs_diff(stamp).saturating_add(further_error_ms) <= MAX_CLOCK_SKEW_MS
+    }
+}
+
 /// The result of a tick.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct TickResult {
@@ -74,6 +96,7 @@ pub(super) struct TickResult {
 pub(super) struct Agreement {
     me: Option<NodeId>,
     samples: BTreeMap<NodeId, ClockSample>,
+    slow_samples: BTreeMap<NodeId, SlowSample>,
     stamp: Option<i64>,
     last_tick_ms: u64,
     /// The majority median of the wall clocks that the stamp may step to, and since when it has been there.
@@ -104,6 +127,11 @@ impl Agreement {
         self.samples.insert(node, sample);
     }
 
+    /// Records a slow sample, which counts only while its node has no other.
+    pub(super) fn record_slow_sample(&mut self, node: NodeId, sample: SlowSample) {
+        self.slow_samples.insert(node, sample);
+    }
+
     fn fresh(&self, now_ms: u64) -> impl Iterator<Item = (NodeId, ClockSample)> {
         let is_fresh = move |sample: &ClockSample| now_ms.saturating_sub(sample.at_ms) <= SAMPLE_TTL_MS;
         self.samples.iter().map(|(node, sample)| (*node, *sample)).filter(move |(_, sample)| is_fresh(sample))
@@ -119,6 +147,7 @@ impl Agreement {
     ) -> TickResult {
         self.me = me.or(self.me);
         self.samples.retain(|_, sample| now_ms.saturating_sub(sample.at_ms) <= SAMPLE_TTL_MS);
+        self.slow_samples.retain(|_, sample| now_ms.saturating_sub(sample.sent_ms) <= SAMPLE_TTL_MS);
         let elapsed_ms = now_ms.saturating_sub(std::mem::replace(&mut self.last_tick_ms, now_ms));
         let samples: BTreeMap<NodeId, ClockSample> = self.fresh(now_ms).collect();
         let walls = majority_median(samples.values().map(|sample| sample.wall).chain([wall]));
@@ -169,10 +198,10 @@ impl Agreement {
     pub(super) fn confirms(&self, now_ms: u64, voters: &Voters) -> bool {
         let Some(stamp) = self.stamp else { return false };
         let samples: BTreeMap<NodeId, ClockSample> = self.fresh(now_ms).collect();
-        let is_confirmed_by = |id: &NodeId| {
-            let sample = samples.get(id);
-            Some(*id) == self.me
-                || sample.is_some_and(|sample| confirms(sample.stamp.unwrap_or(sample.wall), stamp))
+        let is_confirmed_by = |id: &NodeId| match samples.get(id) {
+            _ if Some(*id) == self.me => true,
+            Some(sample) => confirms(sample.stamp.unwrap_or(sample.wall), stamp),
+            None => self.slow_samples.get(id).is_some_and(|sample| sample.confirms(now_ms, stamp)),
         };
         !voters.is_empty() && has_quorum(voters, is_confirmed_by)
     }
@@ -241,6 +270,26 @@ mod tests {
         let mut node = Node::new(YEAR, &[(YEAR, Some(7)), (0, Some(9))]);
         node.tick();
         assert_eq!(node.stamp(), Some(8));
+    }
+
+    #[test]
+    fn a_slow_sample_confirms_within_its_error_and_moves_no_stamp() {
+        let mut node = Node::new(0, &[(0, Some(0))]);
+        node.tick();
+        let mut is_confirmed_after = |wait_ms: u64, time: i64| {
+            let sample = SlowSample { sent_ms: node.now_ms + wait_ms - 5_000, round_trip_ms: 5_000, time };
+            node.agreement.record_slow_sample(NodeId(2), sample);
+            node.now_ms += wait_ms;
+            node.agreement.tick(node.now_ms, 0, Some(NodeId(1)), &[node.voters()]);
+            assert_eq!(node.stamp(), Some(0));
+            node.is_confirmed()
+        };
+        assert!(is_confirmed_after(5_000, YEAR), "the other sample is still fresh");
+        assert!(!is_confirmed_after(SAMPLE_TTL_MS, YEAR));
+        assert!(!is_confirmed_after(5_000, -58_001));
+        assert!(is_confirmed_after(5_000, 58_000));
+        node.now_ms += SAMPLE_TTL_MS - 4_999;
+        assert!(!node.is_confirmed(), "its age counts from the request");
     }
 
     #[test]

@@ -20,7 +20,7 @@ use quoring_api::{command::Timestamp, ids::NodeId};
 use quoring_core::coordinator::clock_skew;
 use rustix::time::{ClockId, clock_gettime};
 
-use self::agreement::{Agreement, ClockSample, MAX_ROUND_TRIP_MS, Voters};
+use self::agreement::{Agreement, ClockSample, MAX_ROUND_TRIP_MS, SlowSample, Voters};
 use super::distance::Distance;
 
 /// Stands for a missing stamp.
@@ -153,6 +153,13 @@ impl Clock {
             let told = ClockSample { at_ms, wall: offset(wall), stamp: stamp.map(offset) };
             self.agreement.lock().record_sample(node, told);
         }
+    }
+
+    /// Records another node's time from a reply of any delay, only to confirm this node's stamp.
+    pub(crate) fn record_slow_sample(&self, node: NodeId, sent_ms: u64, time: Timestamp) {
+        let round_trip_ms = self.elapsed_ms().saturating_sub(sent_ms);
+        let time = offset(time, sent_ms + round_trip_ms / 2);
+        self.agreement.lock().record_slow_sample(node, SlowSample { sent_ms, round_trip_ms, time });
     }
 
     /// Returns the time that a limit allows for each round trip between nodes; see [`Distance`].
