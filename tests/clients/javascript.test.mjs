@@ -103,6 +103,8 @@ test("a lock whose lease was copied is not released ahead of that lease", async 
   assert.equal(new Proxy(held, {}).lease, held.lease);
   await held.release();
   assert.deepEqual(deleted, ["leases"]);
+  held.lease = "mine";
+  assert.equal({ ...held }.lease, "mine");
 });
 
 test("rows and waits work for names that fetch resolves", async () => {

@@ -1,5 +1,6 @@
 """The requests by which the clients save round trips."""
 
+import asyncio
 import sys
 
 from drivers import ROOT
@@ -8,7 +9,7 @@ from proxy import Proxy
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 
-from quoring import Client  # noqa: E402
+from quoring import AsyncClient, Client  # noqa: E402
 
 
 def deleted(proxy):
@@ -33,6 +34,18 @@ class RoundTrips(ClientsTest):
         proxy = self.proxy(Proxy)
         with Client(proxy.url) as db, db.lock("round-trips") as lock:
             db.put("round-trips", "v", lease=lock.lease)
+        self.assertEqual(deleted(proxy), ["leases"])
+
+    def test_the_lease_of_a_lock_is_a_plain_attribute(self):
+        proxy = self.proxy(Proxy)
+
+        async def hold():
+            async with AsyncClient(proxy.url) as db, db.lock("round-trips/attribute") as lock:
+                await db.put("round-trips", "v", lease=vars(lock)["lease"])
+            lock.lease = "mine"
+            return lock.lease
+
+        self.assertEqual(asyncio.run(hold()), "mine")
         self.assertEqual(deleted(proxy), ["leases"])
 
     def test_only_a_drawn_key_of_a_leased_put_is_called_random(self):

@@ -6,7 +6,7 @@ import functools
 import math
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Self, TypeVar
+from typing import TYPE_CHECKING, Self, TypeVar
 
 from . import _checks, ops
 from ._connection import Connection, Request, is_passing, log, parse
@@ -58,16 +58,21 @@ class AsyncLock:
     def _hold(self, token: int, keeper: Keeper) -> None:
         self.token = token
         """The fencing token, which is greater than that of every earlier holder."""
+        self.lease = keeper.id
+        """The id of the lock's lease, which may own cells as well."""
         keeper.sole_lock = lock_path(self.name)
         self._keeper = keeper
         self._is_released = False
         keeper.run_beside(functools.partial(self._observe, token, keeper))
 
-    @property
-    def lease(self) -> str:
-        """The id of the lock's lease, which may own cells as well."""
-        self._keeper.sole_lock = None
-        return self._keeper.id
+    # A type checker would otherwise accept any attribute.
+    if not TYPE_CHECKING:
+
+        def __getattribute__(self, name: str) -> object:
+            # A program that has seen the lease's id may attach cells, which must vanish with the lock.
+            if name in ("lease", "__dict__") and (keeper := getattr(self, "_keeper", None)):
+                keeper.sole_lock = None
+            return super().__getattribute__(name)
 
     @property
     def lost(self) -> bool:
