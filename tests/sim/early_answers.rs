@@ -19,12 +19,14 @@ use tokio::sync::oneshot::Receiver;
 
 use super::{
     backup_cuts::succeeds,
+    clients::TABLE,
     disk::Crash,
     distance::rest,
     net::NodeIndex,
     regions::Regions,
     requests::{self, command, only_shard, run_on, spawn_on, wait_for},
     scenario::{FOR_GOOD_MS, leader, one_shard, play, play_cases, violation, write},
+    transactions::requests::add,
     world::{Failure, Spec, World},
 };
 
@@ -244,6 +246,33 @@ fn a_write_passes_a_relay_that_is_cut_off_paused_or_dead() {
         let first = round_trips_of_put(world, gateway)?;
         assert!(first <= 6, "{first}");
         assert_eq!(round_trips_of_put(world, gateway)?, 2);
+        Ok(())
+    });
+}
+
+/// Either way may reach the leader first.
+#[test]
+fn a_write_that_takes_both_ways_is_applied_once() {
+    play_cases("a relay is slow", 2, &spec(6, 3), |world, seed| {
+        let [lead, relay, gateway] = prepare_relay(world)?;
+        let before = requests::get(world, lead, ROW)?.map_err(violation)?;
+        let slow_ms = 6 * ROUND_TRIP_MS;
+        match seed % 2 {
+            0 => world.net.set_delay(relay, lead, slow_ms..=slow_ms),
+            _ => world.net.set_delay(lead, relay, slow_ms..=slow_ms),
+        }
+        let began = world.now;
+        let idempotency_key = Some(IdempotencyKey { key: 1, fingerprint: 1 });
+        let increment = Command { writes: vec![add(TABLE, ROW, 1)], idempotency_key };
+        run_on(
+            world,
+            gateway,
+            |node, deadline| async move { node.router().write(increment, deadline).await },
+        )?
+        .map_err(violation)?;
+        assert!((4 * ROUND_TRIP_MS..=slow_ms + ROUND_TRIP_MS / 2).contains(&(world.now - began)));
+        world.ticks(2 * slow_ms)?;
+        assert_eq!(requests::get(world, lead, ROW)?, Ok(before + 1));
         Ok(())
     });
 }
