@@ -10,7 +10,7 @@ use quoring_api::{
 use quoring_client::{self as client, Target};
 use quoring_core::{
     auth::{Auth, Caller},
-    shard::Shard,
+    shard::{Shard, request::Claim},
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -24,7 +24,7 @@ use crate::{
         replica::ShardReplica,
         router::across::{
             Shards,
-            batch::{WriteError, claim_key_in},
+            batch::{WriteError, make_claim},
         },
     },
     runtime::{
@@ -65,7 +65,7 @@ pub async fn claim_key(
     key: IdempotencyKey,
     deadline: Instant,
 ) -> Result<(), WriteError> {
-    claim_key_in(shards, "", key, deadline).await
+    make_claim(shards, Claim::new("", key), deadline).await
 }
 
 #[doc(hidden)]

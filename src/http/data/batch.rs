@@ -60,7 +60,7 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let folder = claim_folder(&call, all.iter().map(TxnOp::row));
     let (idempotency_key, claim) = key_and_claim(&mut call, "batch", Some(folder))?;
     if let Some(claim) = claim {
-        claim.await?;
+        claim.separate.await?;
     }
 
     let Divided { ops, places, whole_rows } = batch_rows::divide(all);

@@ -2,7 +2,7 @@
 
 use futures_util::FutureExt as _;
 use quoring_api::command::IdempotencyKey;
-use quoring_core::auth::DataRight;
+use quoring_core::{auth::DataRight, shard::request::Claim};
 use tokio::time::Instant;
 
 use crate::{
@@ -54,12 +54,13 @@ pub(super) fn key_and_claim(
     };
     let claim = token("anchor")?.map(|anchor| {
         // The session has no interest in the row of the claim.
-        let (backend, folder) = (call.gateway.backend.clone(), folder.to_owned());
+        let backend = call.gateway.backend.clone();
         let (deadline, patience) = (call.deadline, call.timeout / CLAIM_TIMEOUT_DIVISOR);
-        let claim = async move {
-            batch::claim_key_in(&backend, &folder, anchor, deadline.min(Instant::now() + patience)).await
-        };
-        claim.boxed().shared()
+        let claim = Claim::new(folder, anchor);
+        let sent = claim.clone();
+        let separate =
+            async move { batch::make_claim(&backend, sent, deadline.min(Instant::now() + patience)).await };
+        KeyClaim { claim, separate: separate.boxed().shared() }
     });
     Ok((idempotency_key, claim))
 }

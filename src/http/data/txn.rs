@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use futures_util::future::{OptionFuture, join};
 use quoring_api::{
     command::{IdempotencyKey, Timestamp},
     format::ClusterVersion,
@@ -93,16 +92,13 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     }
     let mut memory = ResultMemory::new(&call, txn.then.len())?;
     let folder = folder_of_claim(&call, &txn);
-    let (idempotency_key, mut claim) = key_and_claim(&mut call, "txn", folder)?;
-    // The only shard's record shows a key that is used again, so nothing waits for the claim. The claim is
-    // still made, or another body could take it after a split, and the true repeat would be refused.
-    let beside = claim.take_if(|_| call.backend().map().is_some_and(|map| map.shards.len() == 1));
-    let (_, ran) =
-        join(OptionFuture::from(beside), run(&call, &txn, idempotency_key, claim, &mut memory)).await;
+    let (idempotency_key, claim) = key_and_claim(&mut call, "txn", folder)?;
     let Ran { mut results, may_refuse, memory_of_lists } =
-        ran.map_err(|problem| match problem.failed.as_ref().map(|failed| failed.item) {
-            Some(item) => problem.about(item),
-            None => problem,
+        run(&call, &txn, idempotency_key, claim, &mut memory).await.map_err(|problem| {
+            match problem.failed.as_ref().map(|failed| failed.item) {
+                Some(item) => problem.about(item),
+                None => problem,
+            }
         })?;
     let (mut cells, mut statuses) = (Vec::new(), Vec::new());
     for (op, result) in txn.then.iter().zip(&mut results) {

@@ -155,6 +155,7 @@ async fn a_key_from_the_only_shard_stays_with_its_body_after_a_split() {
         server.send("POST", "/txn", &[("idempotency-key", "k")], body.as_bytes()).await
     };
     let first = send(json!([add("0", 1), add("é", 1)])).await.ok();
+    assert_eq!(server.model.proposals(), 1, "the claim and the rows are one step");
     send(json!([add("a", 5)])).await.problem(422);
     server.model.part(1 << 63);
     for row in ["a", "é"] {
@@ -162,6 +163,24 @@ async fn a_key_from_the_only_shard_stays_with_its_body_after_a_split() {
     }
     assert_eq!(send(json!([add("0", 1), add("é", 1)])).await.body, first.body);
     assert_eq!(server.values().await, json!(["1", null, "1"]));
+}
+
+/// Under `ordered`, the row of a claim lies in the first half of the ring.
+#[tokio::test]
+async fn a_carried_claim_refuses_a_body_that_has_another_home() {
+    for rows in [["0", "é"], ["é", "0"]] {
+        let server = Server::over(Model::new(Partitioner::Ordered, &[0, 1 << 63])).await;
+        let send = async |row: &str| {
+            let body = json!({ "then": [add(row, 1)] }).to_string();
+            server.send("POST", "/txn", &[("idempotency-key", "k")], body.as_bytes()).await
+        };
+        let first = send(rows[0]).await.ok();
+        assert_eq!(server.model.proposals(), if rows[0] == "0" { 1 } else { 2 });
+        send(rows[1]).await.problem(422);
+        assert_eq!(send(rows[0]).await.body, first.body);
+        let applied = if rows[0] == "0" { json!(["1", null, null]) } else { json!([null, null, "1"]) };
+        assert_eq!(server.values().await, applied);
+    }
 }
 
 #[tokio::test]

@@ -77,6 +77,9 @@ impl ClusterVersion {
     /// A follower answers a write that it has forwarded, as soon as it and the leader have the entry.
     #[doc(hidden)]
     pub const EARLY_ANSWERS: Self = Self(14);
+    /// The last step of a transaction carries the claim of its idempotency key, if both have one shard.
+    #[doc(hidden)]
+    pub const CARRIED_CLAIMS: Self = Self(14);
 }
 
 /// The versions that this binary supports.

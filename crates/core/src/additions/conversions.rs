@@ -10,7 +10,7 @@ impl From<AddedProposal> for Request {
     fn from(proposal: AddedProposal) -> Self {
         let step = |(step, extension), read| Self::Step {
             step,
-            extras: Some(Extras { extension: Box::new(extension), read }),
+            extras: Some(Extras { extension: Box::new(extension), read, claim: None }),
             birth: None,
         };
         match proposal {

@@ -96,11 +96,19 @@ impl<T: AsRef<str>, B: AsRef<[u8]>> Request<T, B> {
         let elsewhere = || Response::Plain(Reply::WrongShard);
         let response = match self {
             Self::Command { command, birth } => known(run.apply_command(state, &command, birth, stamp)?),
-            Self::Step { step, extras, birth } => {
+            Self::Step { step, mut extras, birth } => {
+                if let Some(claim) = extras.as_mut().and_then(|extras| extras.claim.take())
+                    && let Ok(refusal @ (Reply::KeyReused | Reply::WrongShard)) =
+                        run.apply_command(state, &claim.into_command(), None, stamp)?
+                {
+                    return Ok((Response::Plain(refusal), effects));
+                }
                 let has_extras = extras.is_some();
-                let extension = extras.map_or_else(Extension::default, |Extras { extension, read }| {
-                    Extension { read: read.or(extension.read), ..*extension }
-                });
+                let extension =
+                    extras.map_or_else(Extension::default, |Extras { extension, read, .. }| Extension {
+                        read: read.or(extension.read),
+                        ..*extension
+                    });
                 match run.apply_step(state, step, &extension, birth, stamp, &mut events)? {
                     (Ok(Reply::Step(reply)), found) if has_extras => Response::Step(reply, found),
                     (reply, _) => known(reply),

@@ -47,6 +47,7 @@ mod answer;
 mod apply;
 mod arc_walk;
 mod cells;
+mod claim;
 mod dedup;
 mod draft;
 mod meta;

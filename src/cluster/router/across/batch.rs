@@ -8,16 +8,12 @@ use futures_util::{
     stream::{self, FuturesUnordered},
 };
 use quoring_api::{
-    command::{
-        Action, Cell, Command, Condition, IdempotencyKey, Query, QueryResult, Reply, RowOp, Write,
-        WriteResult,
-    },
+    command::{Cell, Query, QueryResult, Reply, Write, WriteResult},
     error::Error,
     ids::GroupId,
-    lease::LEASE_TABLE,
     partitioner::{AnyPartitioner, folders},
 };
-use quoring_core::ring::map::ClusterMap;
+use quoring_core::{ring::map::ClusterMap, shard::request::Claim};
 use tokio::time::Instant;
 
 use super::shards::{MAX_MAP_RETRIES, Shards};
@@ -69,24 +65,15 @@ pub(crate) fn common_folder<'r>(
         .unwrap_or_default()
 }
 
-/// Claims an idempotency key for one request, in a row that depends only on the folder and the key. Another
-/// request may touch other shards, which would not know that the key was used. This fails only if the key
-/// belongs to another request. If the shard of that row does not answer, the batch continues without the
-/// claim: every shard keeps an idempotency record of its own part, so a repeat still gets the first results.
-pub(crate) async fn claim_key_in(
+/// Makes a [`Claim`] by a command of its own. This fails only if the key belongs to another request. If the
+/// shard of the claim does not answer, the request continues without it: every shard keeps an idempotency
+/// record of its own part, so a repeat still gets the first results.
+pub(crate) async fn make_claim(
     shards: &impl Shards,
-    folder: &str,
-    key: IdempotencyKey,
+    claim: Claim,
     deadline: Instant,
 ) -> Result<(), WriteError> {
-    // No range has this table, so the claim never waits for a range intent of its own transaction.
-    let op = RowOp {
-        table: LEASE_TABLE.into(),
-        action: Action::Get { column: String::new() },
-        condition: Condition::Always,
-    };
-    let write = Write { row: format!("{folder}{:032x}", key.key), ops: vec![op] };
-    match shards.write_covered(Command { writes: vec![write], idempotency_key: Some(key) }, deadline).await {
+    match shards.write_covered(claim.into_command(), deadline).await {
         Ok((Reply::KeyReused, _)) => Err(WriteError::KeyReused),
         Ok(_) | Err(_) => Ok(()),
     }

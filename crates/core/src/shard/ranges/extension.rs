@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{found::Found, range::Range};
 use crate::shard::{
-    cell, keys,
+    cell,
+    claim::Claim,
+    keys,
     view::{Fatal, View},
 };
 
@@ -43,6 +45,11 @@ pub struct Extension {
     #[doc(hidden)]
     #[serde(skip)]
     pub read: Option<ReadStep>,
+    /// Of a `Commit` whose shard has the row of its claim. It travels beside the extension too, and is not
+    /// for programs.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub claim: Option<Box<Claim>>,
 }
 
 /// What a step means to a transaction that only reads. It is not for programs.
@@ -56,7 +63,7 @@ pub enum ReadStep {
 }
 
 impl Extension {
-    /// Works as [`Step::span`], and includes the arc.
+    /// Works as [`Step::span`], and includes the arc and the row of the claim.
     pub fn span<B>(
         &self,
         step: &Step<impl AsRef<str>, B>,
@@ -68,11 +75,13 @@ impl Extension {
             Step::Resolve { rows, .. } => !rows.is_empty(),
             Step::Commit { .. } | Step::Settle(_) | Step::Forget(_) => true,
         };
-        match self.arc {
+        let (first, last) = match self.arc {
             Some(arc) if has_positions => (first.min(arc.start), last.max(arc.last())),
             Some(arc) => (arc.start, arc.last()),
             None => (first, last),
-        }
+        };
+        let claimed = self.claim.as_ref().map(|claim| partitioner.position(&claim.row));
+        claimed.map_or((first, last), |at| (first.min(at), last.max(at)))
     }
 
     /// Returns the ranges that this shard has a part of, each with its index and the arc of that part.

@@ -75,16 +75,19 @@ codec!(Request<T, B> {
     [LATER, 3] (write) Consul(write),
     [LATER, RESUME] (resume) Resume(resume),
     [LATER, 5] (sources) ResumeSources(sources),
-    [LATER, 6] (step, extension; birth) Step { step, extras: Some(Extras { extension, read: None }), birth },
+    [LATER, 6] (step, extension; birth)
+        Step { step, extras: Some(Extras { extension, read: None, claim: None }), birth },
     [LATER, 7] (write) Etcd { write, rules: Rules::First },
     [LATER, 8] (floor, limits) KeepBirths { floor, limits },
     [LATER, 9] (at, max_entries) PrepareSplit { at, max_entries },
     [LATER, 10] (step, extension, read; birth)
-        Step { step, extras: Some(Extras { extension, read: Some(read) }), birth },
+        Step { step, extras: Some(Extras { extension, read: Some(read), claim: None }), birth },
     [LATER, 11] (write) Etcd { write, rules: Rules::Wide },
     [LATER, 12] () ExactImports {},
     [LATER, 13] (change) ChangedKeys(change),
     [LATER, 14] (follow) Follow(follow),
+    [LATER, 15] (step, extension, read, claim; birth)
+        Step { step, extras: Some(Extras { extension, read, claim: Some(claim) }), birth },
 });
 
 codec!(Response {

@@ -139,6 +139,7 @@ impl<'a> Borrowed<'a> {
                 };
                 let form = match extras {
                     None => FIRST,
+                    Some(Extras { claim: Some(_), .. }) => ClusterVersion::CARRIED_CLAIMS,
                     Some(Extras { read: None, .. }) => ClusterVersion::RANGES,
                     Some(Extras { read: Some(_), .. }) => ClusterVersion::JOURNALS,
                 };

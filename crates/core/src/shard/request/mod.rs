@@ -26,4 +26,4 @@ pub use self::{
     query_facts::{QueryFacts, Wait},
     types::{Answer, Answered, Asker, Borrowed, Extras, Query, Request, Response},
 };
-pub use super::etcd::draft::Rules as EtcdRules;
+pub use super::{claim::Claim, etcd::draft::Rules as EtcdRules};

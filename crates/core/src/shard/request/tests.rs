@@ -200,7 +200,7 @@ fn an_extended_step_is_borrowed_from_the_same_bytes() {
     let owned = Step::Resolve { id: ID, rows: vec!["r".into()], is_committed: true };
     let encoded = Request::step(owned, extension(), birth).encode();
     let step = Step::Resolve { id: ID, rows: vec!["r"], is_committed: true };
-    let extras = Some(Extras { extension: extension().into(), read: None });
+    let extras = Some(Extras { extension: extension().into(), read: None, claim: None });
     assert_eq!(Borrowed::decode(&encoded), Ok(Request::Step { step, extras, birth }));
 }
 
@@ -212,6 +212,20 @@ fn a_step_takes_the_oldest_form_that_holds_it() {
         assert!(encoded.starts_with(&parse(number)), "{number}");
         assert_eq!(Borrowed::decode(&encoded).unwrap().facts(AnyPartitioner::Xxh3).class, Class::Step);
     }
+}
+
+#[test]
+fn a_carried_claim_has_fixed_bytes_and_needs_its_version() {
+    let claim =
+        Some(Claim { row: "r".into(), key: command::IdempotencyKey { key: 1, fingerprint: 2 } }.into());
+    let request =
+        Request::step(Step::Settle(ID), Extension { claim, ..Extension::default() }, Some(Timestamp(4)));
+    let encoded = request.encode();
+    let step = bytes(&(Step::<String, bytes::Bytes>::Settle(ID), Extension::default()));
+    assert_eq!(encoded, [parse("7f 0f"), step, parse("00 | 01 72 01 02 | 00*7 04")].concat());
+    assert_eq!(Request::decode(&encoded), Ok(request));
+    let facts = Borrowed::decode(&encoded).unwrap().facts(AnyPartitioner::Xxh3);
+    assert_eq!(facts.known_version, ClusterVersion::CARRIED_CLAIMS);
 }
 
 #[test]

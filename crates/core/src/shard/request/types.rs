@@ -16,7 +16,9 @@ use crate::{
     auth::TokenId,
     shard::{
         births::RecordLimits,
-        changed_keys, consul,
+        changed_keys,
+        claim::Claim,
+        consul,
         etcd::{self, Rules},
         leases::{Pause, Resume},
         ranges::{Extension, Found, ReadStep},
@@ -77,11 +79,12 @@ pub enum Request<T = String, B = Bytes> {
 /// A request whose names and values lie in the bytes that it was decoded from.
 pub type Borrowed<'a> = Request<&'a str, &'a [u8]>;
 
-/// What a step has if its transaction has ranges, keeps TTLs, or only reads.
+/// What a step has if its transaction has ranges, keeps TTLs, only reads, or claims its key here.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Extras {
     pub extension: Box<Extension>,
     pub read: Option<ReadStep>,
+    pub claim: Option<Box<Claim>>,
 }
 
 /// Who subscribes. If the shard has no room, its leader chooses a table that gives way.
@@ -97,7 +100,9 @@ impl Request {
     pub fn step(step: Step, mut extension: Extension, birth: Option<Timestamp>) -> Self {
         let is_extended = extension != Extension::default();
         let read = extension.read.take();
-        Self::Step { step, extras: is_extended.then(|| Extras { extension: extension.into(), read }), birth }
+        let claim = extension.claim.take();
+        let extras = is_extended.then(|| Extras { extension: extension.into(), read, claim });
+        Self::Step { step, extras, birth }
     }
 }
 

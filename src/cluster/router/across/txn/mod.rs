@@ -85,7 +85,7 @@ pub struct ExtendedTransaction {
     pub ranges: Vec<Range>,
     /// The puts that keep the expiries of their cells: each one's row, and its index in that row's write.
     pub(crate) kept_ttls: Vec<(String, u32)>,
-    /// It runs beside the prepares, and has to pass before the home decides.
+    /// It has to pass before the home decides. It runs beside the prepares, or the `Commit` carries it.
     pub(crate) claim: Option<KeyClaim>,
     /// The budget that large ranges count against.
     pub(crate) memory: Option<MemoryBudget>,
@@ -202,7 +202,7 @@ async fn drive<S: Participants>(
 }
 
 async fn claimed(claim: &Option<KeyClaim>) -> Result<(), WriteError> {
-    if let Some(claim) = claim { claim.clone().await } else { Ok(()) }
+    if let Some(claim) = claim { claim.separate.clone().await } else { Ok(()) }
 }
 
 /// One transaction, through all its attempts.
@@ -272,20 +272,27 @@ impl<S: Participants> Driver<S> {
                 return Ok(decision);
             }
             attempted = Instant::now();
-            let preview = beside(claim.clone(), pin!(self.preview(true))).await;
+            let carried = claim.as_ref().filter(|claim| claim.shares_shard_with(&self.rows, &self.shards));
+            let separate = claim.as_ref().filter(|_| carried.is_none()).map(|claim| claim.separate.clone());
+            let preview = beside(separate.clone(), pin!(self.preview(true))).await;
             let mut parts =
                 self.rows.divide(&self.shards).map_err(|error| WriteError::Failed(attempts.fail(error)))?;
             self.path = if parts.len() == 1 { "one_shard" } else { "two_phase" };
-            let attempt = Attempt::new(&self.shards, &self.rows, idempotency_key.as_ref(), began, deadline);
+            let mut attempt =
+                Attempt::new(&self.shards, &self.rows, idempotency_key.as_ref(), began, deadline);
+            attempt.carried = carried.map(|carried| &carried.claim);
             let outcome = if self.is_read && parts.len() > 1 && self.shards.has_journals() {
                 parts.retain(Part::is_used);
                 lapse = lapse.max(per_shard * parts.len() as u32).min(SETTLE_AFTER);
                 Box::pin(attempt.read(&parts, preview, (waits.then_some(rounds), lapse), permit)).await
             } else {
-                attempt.run(&parts, preview, claim.clone(), waits.then_some(rounds), permit).await
+                attempt.run(&parts, preview, separate, waits.then_some(rounds), permit).await
             };
-            // An attempt that ends before its `Commit` has not waited for the claim.
-            claimed(&claim).await?;
+            // An attempt that ends before its `Commit` has neither carried the claim nor waited for it.
+            let is_remembered = outcome.as_ref().is_ok_and(|it| is_final(&it.rows.results, &it.found));
+            if carried.is_none() || !is_remembered {
+                claimed(&claim).await?;
+            }
             let error = match outcome {
                 Ok(decision) if self.previews.is_asked_by(&decision.found, &self.rows) => preview::unread(),
                 // No record keeps the commit that is in doubt from following a rejection for size or room.

@@ -9,6 +9,7 @@ use futures_util::{
 use quoring_api::{
     command::{Action, Query as PlainQuery, Reply, Write, WriteResult},
     error::Error,
+    format::ClusterVersion,
     ids::{GroupId, KeyRange, Position},
     lease::LEASE_TABLE,
     partitioner::AnyPartitioner,
@@ -20,7 +21,7 @@ use quoring_core::{
     shard::{
         leases::layout,
         ranges::{Extension, Found, Range},
-        request::{Answer, Query, Response},
+        request::{Answer, Claim, Query, Response},
         txn::{is_applied, skip_applied},
     },
 };
@@ -39,9 +40,27 @@ use crate::{
     runtime::memory::Reservation,
 };
 
-/// The check that no other request has used a transaction's idempotency key. It begins when it is first
-/// polled.
-pub(crate) type KeyClaim = Shared<BoxFuture<'static, Result<(), WriteError>>>;
+/// A claim that is a command of its own. It begins when it is first polled.
+pub(super) type SeparateClaim = Shared<BoxFuture<'static, Result<(), WriteError>>>;
+
+/// The check that no other request has used an idempotency key, in both of its forms.
+#[derive(Clone)]
+pub(crate) struct KeyClaim {
+    pub(crate) claim: Claim,
+    pub(crate) separate: SeparateClaim,
+}
+
+impl KeyClaim {
+    /// Returns whether the `Commit` of a transaction can carry the claim. After a split, the home refuses one
+    /// that it does not have, so an old map costs only an attempt.
+    pub(super) fn shares_shard_with(&self, rows: &Rows, shards: &impl Shards) -> bool {
+        shards.require_map().is_ok_and(|map| {
+            let start_at = |position| map.shard_at(position).map(|(start, _)| start);
+            map.settings.version >= ClusterVersion::CARRIED_CLAIMS
+                && start_at(map.partitioner().position(&self.claim.row)) == start_at(rows.home)
+        })
+    }
+}
 
 /// The outcome of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]

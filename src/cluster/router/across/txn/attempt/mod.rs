@@ -34,7 +34,7 @@ use quoring_api::{
     transaction::{Evaluated, Others, Size, Step, StepReply, TxnId},
 };
 use quoring_core::{
-    shard::request::Response,
+    shard::request::{Claim, Response},
     shard::{
         ranges::{Extension, Found, ReadStep},
         txn::{is_applied, is_failed_condition},
@@ -48,7 +48,7 @@ use tokio::{
 
 use super::{
     finish::{self, Ending, Locked},
-    participants::{ExtendedDecision, KeyClaim, Part, Participants, Rows, may_change},
+    participants::{ExtendedDecision, Part, Participants, Rows, SeparateClaim, may_change},
 };
 use crate::cluster::{
     error_text::is_forgotten,
@@ -107,6 +107,8 @@ pub(super) struct Attempt<'a, S> {
     shards: &'a S,
     rows: &'a Rows,
     idempotency_key: Option<&'a IdempotencyKey>,
+    /// The claim that its `Commit` carries.
+    pub(super) carried: Option<&'a Claim>,
     began: Instant,
     deadline: Instant,
     id: TxnId,
@@ -137,6 +139,7 @@ impl<'a, S: Participants> Attempt<'a, S> {
             shards,
             rows,
             idempotency_key,
+            carried: None,
             began,
             deadline,
             id,
@@ -156,7 +159,7 @@ impl<'a, S: Participants> Attempt<'a, S> {
         mut self,
         parts: &[Part],
         preview: Result<Found, Error>,
-        claim: Option<KeyClaim>,
+        claim: Option<SeparateClaim>,
         rounds: Option<usize>,
         permit: &Arc<OwnedSemaphorePermit>,
     ) -> Result<ExtendedDecision, Failure> {
@@ -188,7 +191,7 @@ impl<'a, S: Participants> Attempt<'a, S> {
         &mut self,
         parts: &[Part],
         preview: Result<Found, Error>,
-        claim: Option<KeyClaim>,
+        claim: Option<SeparateClaim>,
         rounds: Option<usize>,
     ) -> Result<ExtendedDecision, Failure> {
         let (home, others) = parts.split_last().expect("a transaction has a home");
@@ -378,6 +381,7 @@ impl<'a, S: Participants> Attempt<'a, S> {
         let step = Step::Commit { id: self.id, writes: writes.to_vec(), others, idempotency_key };
         let mut extension = self.rows.extension(home);
         extension.found = std::mem::take(&mut self.found);
+        extension.claim = self.carried.cloned().map(Box::new);
 
         let error = match self.step(step, extension).await {
             Ok((Reply::Step(StepReply::Decided(results)), found, covered))
@@ -465,7 +469,7 @@ impl<'a, S: Participants> Attempt<'a, S> {
 }
 
 /// Does some work, and lets the claim of a key go on meanwhile.
-pub(super) async fn beside<T>(claim: Option<KeyClaim>, work: impl Future<Output = T> + Unpin) -> T {
+pub(super) async fn beside<T>(claim: Option<SeparateClaim>, work: impl Future<Output = T> + Unpin) -> T {
     let Some(claim) = claim else { return work.await };
     match select(claim, work).await {
         Either::Left((_, work)) => work.await,
