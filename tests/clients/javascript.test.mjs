@@ -103,6 +103,8 @@ test("a lock whose lease was copied is not released ahead of that lease", async 
   assert.equal(new Proxy(held, {}).lease, held.lease);
   await held.release();
   assert.deepEqual(deleted, ["leases"]);
+  Object.create(held).lease = "a child's";
+  assert.match(held.lease, /^[0-9a-f]+$/);
   held.lease = "mine";
   assert.equal({ ...held }.lease, "mine");
 });

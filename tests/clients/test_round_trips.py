@@ -40,13 +40,16 @@ class RoundTrips(ClientsTest):
         proxy = self.proxy(Proxy)
 
         async def hold():
-            async with AsyncClient(proxy.url) as db, db.lock("round-trips/attribute") as lock:
-                await db.put("round-trips", "v", lease=vars(lock)["lease"])
+            async with AsyncClient(proxy.url) as db:
+                async with db.lock("round-trips/attribute") as lock:
+                    members = vars(lock)
+                async with lock:
+                    await db.put("round-trips", "v", lease=members["lease"])
             lock.lease = "mine"
             return lock.lease
 
         self.assertEqual(asyncio.run(hold()), "mine")
-        self.assertEqual(deleted(proxy), ["leases"])
+        self.assertEqual(deleted(proxy), ["leases", "leases"])
 
     def test_only_a_drawn_key_of_a_leased_put_is_called_random(self):
         proxy = self.proxy(Proxy)

@@ -61,8 +61,14 @@ export class HeldLock {
     keeper.soleLock = lockPath(name);
     // A copy of the lock's members has the lease too, and so does a proxy, which has no private members.
     const get = Object.getOwnPropertyDescriptor(HeldLock.prototype, "lease")?.get?.bind(this);
-    const set = (/** @type {string} */ value) => Object.defineProperty(this, "lease", { value, writable: true });
-    Object.defineProperty(this, "lease", { get, set, enumerable: true, configurable: true });
+    const member = { enumerable: true, configurable: true };
+    Object.defineProperty(this, "lease", {
+      ...member,
+      get,
+      set(value) {
+        Object.defineProperty(this, "lease", { ...member, value, writable: true });
+      },
+    });
     this.#view = view;
     this.#keeper = keeper;
     this.#observe();

@@ -53,6 +53,7 @@ class AsyncLock:
         self._block: tuple[Gate, Ticket, object] | None = None
         """The turn of the `with` block that runs, and its thread or task."""
         self._first_token = token
+        self._has_shown_lease = False
         self._hold(token, keeper)
 
     def _hold(self, token: int, keeper: Keeper) -> None:
@@ -60,7 +61,7 @@ class AsyncLock:
         """The fencing token, which is greater than that of every earlier holder."""
         self.lease = keeper.id
         """The id of the lock's lease, which may own cells as well."""
-        keeper.sole_lock = lock_path(self.name)
+        keeper.sole_lock = None if self._has_shown_lease else lock_path(self.name)
         self._keeper = keeper
         self._is_released = False
         keeper.run_beside(functools.partial(self._observe, token, keeper))
@@ -70,7 +71,8 @@ class AsyncLock:
 
         def __getattribute__(self, name: str) -> object:
             # A program that has seen the lease's id may attach cells, which must vanish with the lock.
-            if name in ("lease", "__dict__") and (keeper := getattr(self, "_keeper", None)):
+            if name in ("lease", "__dict__", "__getstate__") and (keeper := getattr(self, "_keeper", None)):
+                self._has_shown_lease = True
                 keeper.sole_lock = None
             return super().__getattribute__(name)
 
