@@ -83,6 +83,7 @@ mod tests {
             is_retreat: false,
             kept_ttls: vec![("r".into(), 4)],
             read: None,
+            claim: None,
         };
         check(
             &encode_plain(&extension, &[]),
