@@ -18,7 +18,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{HEAL, host_of};
+use super::{HEAL, eventually, host_of};
 
 const UPGRADE: &str =
     "GET /peer HTTP/1.1\r\nhost: localhost\r\nconnection: Upgrade\r\nupgrade: quoring-peer/1\r\n\r\n";
@@ -38,7 +38,9 @@ pub(crate) fn incarnation() -> Incarnation {
 }
 
 pub(crate) async fn map_of(port: u16) -> ClusterMap {
-    read_map(port).await.unwrap().expect("it has a map")
+    // A node may close a connection, and its peers then make another.
+    let read = async || read_map(port).await.map_err(|error| error.to_string());
+    eventually("the node answers with its map", HEAL, read).await.expect("it has a map")
 }
 
 /// Returns the map of a node, or `None` if the node has none yet.

@@ -44,9 +44,7 @@ impl Links {
     /// Returns the open connections with other processes that have this store.
     pub fn other_processes(&self, store: StoreId, incarnation: Incarnation) -> Vec<Arc<Conn>> {
         let mut conns = self.conns();
-        conns.retain(|conn| {
-            conn.peer().store == store && conn.peer().incarnation.id != incarnation.id && !conn.is_closed()
-        });
+        conns.retain(|conn| is_other_process(conn, store, incarnation));
         conns
     }
 
@@ -79,8 +77,16 @@ impl Links {
     /// Closes the connections of the processes that one has replaced, or of that one if it was replaced
     /// during its handshake.
     pub(super) fn close_replaced(&self, store: StoreId) {
+        // The list comes first. A process that connects between the two reads would otherwise be in the list,
+        // but not the last one, and so be closed.
+        let mut conns = self.conns();
         if let Some(reported) = self.rollback_detector.reported(store) {
-            self.other_processes(store, reported.last).iter().for_each(|conn| conn.close());
+            conns.retain(|conn| is_other_process(conn, store, reported.last));
+            conns.iter().for_each(|conn| conn.close());
         }
     }
+}
+
+fn is_other_process(conn: &Conn, store: StoreId, incarnation: Incarnation) -> bool {
+    conn.peer().store == store && conn.peer().incarnation.id != incarnation.id && !conn.is_closed()
 }
