@@ -26,7 +26,7 @@ impl Data {
         let local = &from[CELL_PREFIX_BYTES..];
         let holders = self.holders(space);
         // A batch that has passed the watch unseen is written before the locks are free.
-        let Some(watch) = self.lowest_put.watch(space, local) else { return Ok(()) };
+        let Some(watch) = self.gaps.watch(space, local) else { return Ok(()) };
         if self.while_unwritten(space, &holders, || ()).is_none() {
             return Ok(());
         }
@@ -37,12 +37,11 @@ impl Data {
         cells.status().map_err(|error| self.read_error(error))?;
         let live = cells.key().map_or_else(|| DataKey::space_end(space), <[u8]>::to_vec);
         let write = || {
-            let put = watch.lowest().map(|key| DataKey::Cell(space, &key).encode());
-            let end = put.filter(|put| *put < live).unwrap_or(live);
+            let end = live.min(watch.lowest_put());
             (*from < *end).then(|| {
                 let mut batch = WriteBatch::default();
                 batch.delete_range(from, &end);
-                self.write(batch)
+                self.write(batch).map(|()| watch.open(end))
             })
         };
         self.while_unwritten(space, &holders, write).flatten().unwrap_or(Ok(()))

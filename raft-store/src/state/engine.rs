@@ -42,9 +42,9 @@ use crate::{
     health::Health,
     state::{
         blobs::{known::Blobs, relocation::Room},
+        gaps::Gaps,
         garbage::{Files, Garbage},
         group::{DataGroup, PendingFork, Retired, Space},
-        lowest_put::LowestPut,
         record::{Applied, encode_record, read_records, read_spaces},
         write_count::WriteCount,
     },
@@ -75,7 +75,7 @@ pub(crate) struct Data {
     cached_lookup: ReadOptions,
     /// The permits of the threads that join a fetch (`prefetch.rs`).
     pub(super) fetchers: Arc<Semaphore>,
-    pub(super) lowest_put: LowestPut,
+    pub(super) gaps: Gaps,
     pub(super) staging: Staging,
     groups: RwLock<BTreeMap<u64, Arc<DataGroup>>>,
     next_space: AtomicU64,
@@ -138,7 +138,7 @@ impl Data {
             lookup: ReadOptions::default(),
             cached_lookup,
             fetchers: Arc::new(Semaphore::new(MAX_JOINED_FETCHERS)),
-            lowest_put: LowestPut::default(),
+            gaps: Gaps::default(),
             staging,
             groups: RwLock::new(groups.collect()),
             next_space: AtomicU64::new(largest.map_or(0, |largest| largest + 1)),
@@ -261,6 +261,7 @@ impl Data {
             .collect();
         self.counters.flushes.fetch_add(1, Ordering::Relaxed);
         self.poison_on_error("flush the data", self.db.flush())?;
+        self.gaps.clear();
         marks.iter().for_each(|(group, index)| group.mark_durable(*index));
         self.sweep()
     }
@@ -448,8 +449,7 @@ impl Data {
         let is_due = is_whole() && (due.compaction.is_some() || !due.covers.is_empty());
         if is_due {
             due.covers.iter().try_for_each(|from| self.cover(from))?;
-            // A scan passes covered cells one by one while they share a memtable with their cover.
-            if due.is_scanned || due.compaction.is_some() {
+            if due.needs_flush || due.compaction.is_some() || self.gaps.is_full() {
                 self.flush()?;
             }
             due.compaction.into_iter().for_each(|range| self.garbage.compact(&self.db, range));

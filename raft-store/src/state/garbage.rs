@@ -18,7 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
 use parking_lot::Mutex;
-use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, ErrorKind, LiveFile, Range, ReadOptions};
+use rocksdb::{
+    BottommostLevelCompaction, CompactOptions, DB, Direction, ErrorKind, LiveFile, Range, ReadOptions,
+};
 
 use crate::state::blobs::sample::BlobSizes;
 
@@ -34,6 +36,8 @@ const REWRITE_SHARE: u64 = 32;
 const MIN_DEAD_BYTES: u64 = 1 << 20;
 /// A run is long if it has more entries than this.
 pub(super) const LONG_RUN_ENTRIES: u64 = 4_096;
+/// A run that scans meet is flushed with its cover if it has more entries than this.
+const MAX_UNFLUSHED_RUN_ENTRIES: u64 = 16 * LONG_RUN_ENTRIES;
 /// Sorts after every key of the database.
 const END_OF_KEYS: &[u8] = &[0xff; 32];
 
@@ -49,8 +53,8 @@ struct Notes {
     deleted: Sample,
     /// The first keys of deleted spaces. A sample could omit one, and gigabytes with it.
     spaces: Vec<Vec<u8>>,
-    /// The keys after which scans have given up.
-    slow_scans: BTreeSet<Vec<u8>>,
+    /// The keys after which scans have given up, and whether one of those ran backwards.
+    slow_scans: BTreeMap<Vec<u8>, bool>,
 }
 
 /// Every `2^halvings`-th key of those that were offered.
@@ -104,8 +108,8 @@ type KeyRange = (Vec<u8>, Vec<u8>);
 pub(super) struct Due {
     /// The first keys of the long runs.
     pub(super) covers: BTreeSet<Vec<u8>>,
-    /// Whether a scan has met one of those.
-    pub(super) is_scanned: bool,
+    /// Whether scans meet such a run, and its gap would not help them.
+    pub(super) needs_flush: bool,
     pub(super) compaction: Option<KeyRange>,
 }
 
@@ -131,10 +135,10 @@ impl Garbage {
     }
 
     /// Notes that a scan has given up among the deleted cells from `key` on.
-    pub(super) fn note_slow_scan(&self, key: Vec<u8>) {
+    pub(super) fn note_slow_scan(&self, key: Vec<u8>, direction: Direction) {
         let slow_scans = &mut self.notes.lock().slow_scans;
         if slow_scans.len() < MAX_SAMPLED_DELETIONS {
-            slow_scans.insert(key);
+            *slow_scans.entry(key).or_default() |= matches!(direction, Direction::Reverse);
         }
     }
 
@@ -148,27 +152,29 @@ impl Garbage {
         let Notes { deleted, spaces, slow_scans } = mem::take(&mut *self.notes.lock());
         let Sample { mut keys, halvings, .. } = mem::replace(&mut collector.waiting, deleted);
         keys.sort_unstable();
-        let mut due = Due { covers: BTreeSet::new(), is_scanned: false, compaction: None };
-        let mut follow = |key: &[u8], is_scanned: bool| {
+        let mut due = Due { covers: BTreeSet::new(), needs_flush: false, compaction: None };
+        let mut follow = |key: &[u8]| {
             let (end, is_long) = next_live_key(db, key)?;
             due.covers.extend(is_long.then(|| key.to_vec()));
-            due.is_scanned |= is_long && is_scanned;
             Ok::<_, rocksdb::Error>(end)
         };
         let mut passed = Vec::new();
-        for key in slow_scans {
+        for (key, is_backward) in slow_scans {
+            // Only forward scans skip gaps. A run grows very long if puts into it keep ending its gap.
+            let most = if is_backward { LONG_RUN_ENTRIES } else { MAX_UNFLUSHED_RUN_ENTRIES };
             // Scans from many cursors may have given up in one run.
-            if key >= passed {
-                passed = follow(&key, true)?;
+            if key >= passed || is_backward {
+                due.needs_flush = due.needs_flush || first_key_within(db, &key, most)?.is_none();
+                passed = follow(&key)?;
             }
         }
         for key in spaces {
-            let end = follow(&key, false)?;
+            let end = follow(&key)?;
             collector.add(&key, Run { bytes: files.size(&key, &end), end, weight: 1 });
         }
         let mut rest = &keys[..];
         while let [key, later @ ..] = rest {
-            let end = follow(key, false)?;
+            let end = follow(key)?;
             let others = later.partition_point(|other| *other < end);
             rest = &later[others..];
             // A run with several samples is so long that its like would have been sampled, too.
@@ -283,18 +289,22 @@ fn runs_of_earlier_process(Files { db, blobs }: Files<'_>) -> Result<BTreeMap<Ve
 
 /// Returns the first live key from `key` on, and whether the run before it is long.
 fn next_live_key(db: &DB, key: &[u8]) -> Result<(Vec<u8>, bool), rocksdb::Error> {
-    let seek = |most_skipped| {
-        let mut options = ReadOptions::default();
-        options.fill_cache(false);
-        options.set_max_skippable_internal_keys(most_skipped);
-        let mut cells = db.raw_iterator_opt(options);
-        cells.seek(key);
-        cells.status().map(|()| cells.key().unwrap_or(END_OF_KEYS).to_vec())
-    };
-    match seek(LONG_RUN_ENTRIES) {
-        // 0 is no limit.
-        Err(error) if error.kind() == ErrorKind::Incomplete => Ok((seek(0)?, true)),
-        end => Ok((end?, false)),
+    Ok(match first_key_within(db, key, LONG_RUN_ENTRIES)? {
+        Some(end) => (end, false),
+        None => (first_key_within(db, key, 0)?.unwrap_or_else(|| END_OF_KEYS.to_vec()), true),
+    })
+}
+
+/// Returns the first live key from `key` on, unless more than `most` entries precede it. 0 is no limit.
+fn first_key_within(db: &DB, key: &[u8], most: u64) -> Result<Option<Vec<u8>>, rocksdb::Error> {
+    let mut options = ReadOptions::default();
+    options.fill_cache(false);
+    options.set_max_skippable_internal_keys(most);
+    let mut cells = db.raw_iterator_opt(options);
+    cells.seek(key);
+    match cells.status() {
+        Err(error) if error.kind() == ErrorKind::Incomplete => Ok(None),
+        status => status.map(|()| Some(cells.key().unwrap_or(END_OF_KEYS).to_vec())),
     }
 }
 

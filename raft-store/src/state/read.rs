@@ -7,13 +7,16 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rocksdb::{DB, DBRawIteratorWithThreadMode, ErrorKind, ReadOptions, ReadTier, SnapshotWithThreadMode};
+use rocksdb::{
+    DB, DBRawIteratorWithThreadMode, Direction, ErrorKind, ReadOptions, ReadTier, SnapshotWithThreadMode,
+};
 
 use crate::{
     codec::keys::{CELL_PREFIX_BYTES, DataKey},
     error::StoreError,
     state::{
         engine::Data,
+        gaps::Opened,
         garbage::{Files, LONG_RUN_ENTRIES},
         group::{DataGroup, Memo, Space},
     },
@@ -63,7 +66,7 @@ impl Reader {
     pub fn glance<T>(&self, read: impl FnOnce(View) -> T) -> Option<T> {
         self.group.between_batches(|space, memo| {
             let snapshot = Arc::new(OwnedSnapshot::new(self.data.clone(), |_| None));
-            read(View { snapshot, space, memo: Some(memo) })
+            read(View { snapshot, space, memo: Some(memo), gaps: self.data.gaps.opened() })
         })
     }
 
@@ -109,11 +112,15 @@ pub struct View {
     snapshot: Arc<OwnedSnapshot>,
     space: Arc<Space>,
     memo: Option<Memo>,
+    /// The gaps that were open before the snapshot.
+    gaps: Opened,
 }
 
 impl View {
     pub(crate) fn new(data: Arc<Data>, space: Arc<Space>) -> View {
+        let gaps = data.gaps.opened();
         View {
+            gaps,
             snapshot: Arc::new(OwnedSnapshot::new(data, |data| Some(data.db.snapshot()))),
             space,
             memo: None,
@@ -184,18 +191,31 @@ impl View {
 
     /// Returns the cells from `from` up to, but without, `to` (`None`: to the end), in key order.
     pub fn scan(&self, from: &[u8], to: Option<&[u8]>) -> Scan<'_> {
-        // The bound only reports a long run of deleted cells, for a compaction. The scan then goes on.
-        let rest = Some((self, to.map(<[u8]>::to_vec)));
-        Scan { rest, ..self.scan_bounded(from, to, LONG_RUN_ENTRIES) }
+        // The bound only reports a long run of deleted cells, for a cover. The scan then goes on.
+        self.scan_rest(
+            from,
+            Rest { view: self, to: to.map(<[u8]>::to_vec), max_deleted: LONG_RUN_ENTRIES, goes_on: true },
+        )
     }
 
     /// Works as [`View::scan`], but the scan ends when it meets more than `max_deleted` consecutive deleted
     /// cells that are not compacted yet, see [`Scan::is_incomplete`]. Skipping one costs as much as reading a
     /// cell.
     pub fn scan_bounded(&self, from: &[u8], to: Option<&[u8]>, max_deleted: u64) -> Scan<'_> {
-        let mut read = scan_options(self.space.id, from, to);
-        read.set_max_skippable_internal_keys(max_deleted);
-        Scan { start: Some(DataKey::Cell(self.space.id, from).encode()), ..self.scan_with(read) }
+        self.scan_rest(from, Rest { view: self, to: to.map(<[u8]>::to_vec), max_deleted, goes_on: false })
+    }
+
+    fn scan_rest<'a>(&'a self, from: &[u8], rest: Rest<'a>) -> Scan<'a> {
+        let start = self.gap_end(from).unwrap_or_else(|| DataKey::Cell(self.space.id, from).encode());
+        let mut read = scan_options(self.space.id, from, rest.to.as_deref());
+        read.set_max_skippable_internal_keys(rest.max_deleted);
+        let mut cells = self.data().db.raw_iterator_opt(self.at_own_moment(read));
+        cells.seek(&start);
+        Scan { start: Some(start), rest: Some(rest), ..Scan::at(self.data(), cells) }
+    }
+
+    fn gap_end(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.data().gaps.end_of(self.space.id, key, self.gaps)
     }
 
     /// Returns the cells of [`View::scan`] in descending order.
@@ -273,6 +293,15 @@ enum Place<'a> {
     Overlay(&'a [u8], &'a Bytes),
 }
 
+/// What a scan needs to begin again behind a long run of deleted cells.
+struct Rest<'a> {
+    view: &'a View,
+    to: Option<Vec<u8>>,
+    max_deleted: u64,
+    /// Whether the scan also goes on if no gap has that run.
+    goes_on: bool,
+}
+
 /// Iterator over keys and values in key order. Ends after an error.
 pub struct Scan<'a> {
     data: &'a Data,
@@ -280,8 +309,7 @@ pub struct Scan<'a> {
     overlay: Option<Overlay<'a>>,
     /// For a bounded scan: the key of the database at which it began.
     start: Option<Vec<u8>>,
-    /// For a scan that goes on beyond its bound: its view, and the end of its range.
-    rest: Option<(&'a View, Option<Vec<u8>>)>,
+    rest: Option<Rest<'a>>,
     /// The key of the database that was returned last, and whether `cells` is still there. It moves on only
     /// when the next cell is wanted, because that may read a large value.
     last: (Vec<u8>, bool),
@@ -293,6 +321,10 @@ impl<'a> Scan<'a> {
     /// Returns all cells of an iterator, from its first.
     pub(super) fn of(data: &'a Data, mut cells: DBRawIteratorWithThreadMode<'a, DB>) -> Scan<'a> {
         cells.seek_to_first();
+        Self::at(data, cells)
+    }
+
+    fn at(data: &'a Data, cells: DBRawIteratorWithThreadMode<'a, DB>) -> Scan<'a> {
         Scan {
             data,
             cells,
@@ -310,16 +342,7 @@ impl<'a> Scan<'a> {
         cells: DBRawIteratorWithThreadMode<'a, DB>,
         overlay: Overlay<'a>,
     ) -> Scan<'a> {
-        Scan {
-            data,
-            cells,
-            overlay: Some(overlay),
-            start: None,
-            rest: None,
-            last: Default::default(),
-            failed: false,
-            is_incomplete: false,
-        }
+        Scan { overlay: Some(overlay), ..Self::at(data, cells) }
     }
 
     /// Returns whether a bounded scan has ended before its range did.
@@ -366,11 +389,15 @@ impl<'a> Scan<'a> {
             self.failed = true;
             return Err(self.data.read_error_at(error, unread.as_ref().unwrap_or(last)));
         }
-        if let Some(unread) = unread {
-            self.data.garbage.note_slow_scan(unread.clone());
-            if let Some((view, to)) = self.rest.take() {
-                *self =
-                    view.scan_with(scan_options(view.space.id, &unread[CELL_PREFIX_BYTES..], to.as_deref()));
+        if let Some((unread, rest @ Rest { view, .. })) = unread.zip(self.rest.take()) {
+            let local = &unread[CELL_PREFIX_BYTES..];
+            if view.gap_end(local).is_some() {
+                *self = view.scan_rest(local, rest);
+                return self.advance();
+            }
+            self.data.garbage.note_slow_scan(unread.clone(), Direction::Forward);
+            if rest.goes_on {
+                *self = view.scan_with(scan_options(view.space.id, local, rest.to.as_deref()));
                 return self.advance();
             }
         }
@@ -461,14 +488,14 @@ impl BackScan<'_> {
         self.is_incomplete
     }
 
-    /// Passes a long run of deleted cells, and reports it for a compaction, which needs its lower end.
+    /// Passes a long run of deleted cells, and reports it for a cover, which needs its lower end.
     fn pass_long_run(&mut self) {
         self.cells = self.view.last_cell(&self.from, self.to.as_deref(), 0);
         let start = match self.cells.key() {
             Some(key) => [key, &[0]].concat(),
             None => DataKey::Cell(self.view.space.id, &self.from).encode(),
         };
-        self.view.snapshot.borrow_owner().garbage.note_slow_scan(start);
+        self.view.snapshot.borrow_owner().garbage.note_slow_scan(start, Direction::Reverse);
     }
 }
 

@@ -118,7 +118,7 @@ impl<'a> Txn<'a> {
         let mut key = DataKey::Cell(self.space, &[]).encode();
         let prefix = key.len();
         self.data.write_count.note_writes(self.writes.len());
-        self.data.lowest_put.note(self.space, &self.writes);
+        self.data.gaps.note(self.space, &self.writes);
         for (local, value) in &self.writes {
             key.truncate(prefix);
             key.extend_from_slice(local);
@@ -151,8 +151,12 @@ impl<'a> Txn<'a> {
 
     /// Returns the cells from `from` up to, but without, `to` (`None`: to the end), in key order.
     pub fn scan(&self, from: &[u8], to: Option<&[u8]>) -> Scan<'_> {
+        let gap_end = self.data.gaps.end_of(self.space, from, self.data.gaps.opened());
         let mut cells = self.data.db.raw_iterator_opt(scan_options(self.space, from, to));
-        cells.seek_to_first();
+        match gap_end {
+            Some(end) => cells.seek(end),
+            None => cells.seek_to_first(),
+        }
         // `BTreeMap::range` panics if a range ends before its start.
         let to = to.map(|to| to.max(from));
         let bounds = (Bound::Included(from), to.map_or(Bound::Unbounded, Bound::Excluded));

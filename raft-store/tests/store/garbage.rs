@@ -5,7 +5,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use raft_store::{Options, StateMachine, Store};
-use rand::Rng as _;
+use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 use tempfile::TempDir;
 
 use crate::common::{Do, Kv, apply, cells, command, entry, try_open};
@@ -187,6 +187,71 @@ async fn a_queue_rewrites_no_file_of_the_cells_around_it() {
         assert_eq!(head().unwrap().unwrap().0, job(first + 5_900));
     }
     assert!(largest.exists());
+    assert_eq!(group.store.stats().flushes_total, 1, "each dozen flushes rewrites a level");
+}
+
+/// The urgent jobs keep arriving within the run of the others.
+#[tokio::test]
+async fn a_queue_with_priorities_is_scanned_without_its_distant_past() {
+    let dir = TempDir::new().unwrap();
+    let mut group = Group::open(&dir);
+    let job = |priority: u32, n: u32| [key(priority), key(n)].concat();
+    for first in (0..60_000).step_by(6_000) {
+        let jobs = (first..first + 6_000).map(|n| job(1, n)).chain([job(0, first)]);
+        group.apply(jobs.clone().map(|key| Do::Put(key, Vec::new()))).await;
+        group.apply(jobs.map(Do::Delete)).await;
+        let view = group.store.reader(1).view().unwrap();
+        let mut head = view.scan_bounded(&[], None, 90_000);
+        assert!(head.next().is_none() && !head.is_incomplete(), "{first}");
+        assert_eq!(view.scan(&[], None).count(), 0);
+        drop(head);
+        drop(view);
+        collect(&group.store);
+    }
+}
+
+#[tokio::test]
+async fn a_backward_scan_gets_rid_of_a_long_run_too() {
+    let dir = TempDir::new().unwrap();
+    let mut group = Group::open(&dir);
+    group.apply((0..10_000).map(|n| Do::Put(key(n), Vec::new()))).await;
+    group.apply((1..10_000).map(|n| Do::Delete(key(n)))).await;
+    let view = || group.store.reader(1).view().unwrap();
+    assert_eq!(view().scan_back(&[], None).count(), 1);
+    collect(&group.store);
+    assert_eq!(view().scan_back_bounded(&[], None, 1_000).count(), 1);
+}
+
+#[tokio::test]
+async fn scans_agree_with_a_model_while_gaps_open_and_close() {
+    let dir = TempDir::new().unwrap();
+    let mut group = Group::open(&dir);
+    let mut random = StdRng::seed_from_u64(1);
+    let (mut live, mut views) = (BTreeSet::new(), Vec::new());
+    for _ in 0..12 {
+        let first = random.random_range(0..9_000);
+        let run = first..first + 5_000;
+        group.apply(run.clone().map(|n| Do::Put(key(n), Vec::new()))).await;
+        live.extend(run.clone());
+        views.push((group.store.reader(1).view().unwrap(), live.clone()));
+        group.apply(run.clone().map(|n| Do::Delete(key(n)))).await;
+        live.retain(|n| !run.contains(n));
+        group.store.reader(1).view().unwrap().scan(&[], None).count();
+        collect(&group.store);
+        for _ in 0..2 {
+            let n = random.random_range(run.clone());
+            group.apply([Do::Put(key(n), Vec::new())].into_iter()).await;
+            live.insert(n);
+            views.push((group.store.reader(1).view().unwrap(), live.clone()));
+        }
+        for (view, cells) in views.iter().rev().take(6) {
+            for from in [0, first, random.random_range(run.clone())] {
+                let found: Vec<_> =
+                    view.scan(&key(from), None).map(|cell| cell.unwrap().0.to_vec()).collect();
+                assert!(found.into_iter().eq(cells.range(from..).copied().map(key)), "from {from}");
+            }
+        }
+    }
 }
 
 #[tokio::test]
