@@ -9,7 +9,7 @@ use hyper::{
     Method, Request, Response, StatusCode,
     header::{ACCEPT, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS},
 };
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 macro_rules! embed {
     ($($path:literal)*) => { &[$(($path, include_str!($path))),*] };
@@ -78,7 +78,7 @@ pub(super) fn offer_sign_in<B: From<Bytes>>(response: &mut Response<B>) {
 }
 
 /// Makes the console the body of a response. Browsers without scripts show `content` instead.
-pub(super) fn set_page<B: From<Bytes>>(response: &mut Response<B>, title: &str, content: &Markup) {
+pub(super) fn set_page<B: From<Bytes>>(response: &mut Response<B>, title: &str, content: &Html) {
     // This origin serves stored values with any content type, so `'self'` would allow them as scripts.
     let nonce = format!("{:032x}", rand::random::<u128>());
     let policy = format!(

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use hyper::header::HOST;
 use indicatif::HumanBytes;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quoring_api::{bodies::diagnosis::Finding, ids::WorkerId};
 use quoring_core::{
     coordinator::status::{
@@ -145,7 +145,7 @@ fn count(shards: &[ShardStatus], which: impl Fn(&ShardStatus) -> bool) -> u32 {
     u32::try_from(shards.iter().filter(|shard| which(shard)).count()).unwrap_or(u32::MAX)
 }
 
-fn render(view: &View) -> Markup {
+fn render(view: &View) -> Html {
     html! {
         (heading(view))
         @match &view.cluster {
@@ -159,7 +159,7 @@ fn render(view: &View) -> Markup {
     }
 }
 
-fn heading(view: &View) -> Markup {
+fn heading(view: &View) -> Html {
     let Identity { role, id, addr, version } = &view.identity;
     html! {
         header {
@@ -181,7 +181,7 @@ fn heading(view: &View) -> Markup {
     }
 }
 
-fn body(cluster: &Cluster, view: &View, is_live: bool) -> Markup {
+fn body(cluster: &Cluster, view: &View, is_live: bool) -> Html {
     let colours = Colours::new(cluster.workers.iter().map(|worker| &worker.id));
     let (active, inactive): (Vec<_>, Vec<_>) = cluster.workers.iter().partition(|worker| worker.active);
     html! {
@@ -219,7 +219,7 @@ fn body(cluster: &Cluster, view: &View, is_live: bool) -> Markup {
     }
 }
 
-fn health(cluster: &Cluster, active: usize, is_live: bool) -> Markup {
+fn health(cluster: &Cluster, active: usize, is_live: bool) -> Html {
     let led = count(&cluster.shards, |shard| shard.leader.is_some()) as usize;
     let all = cluster.shards.len();
     html! {
@@ -243,7 +243,7 @@ fn health(cluster: &Cluster, active: usize, is_live: bool) -> Markup {
     }
 }
 
-fn workers(workers: &[&WorkerStatus], view: &View, colours: &Colours, is_live: bool) -> Markup {
+fn workers(workers: &[&WorkerStatus], view: &View, colours: &Colours, is_live: bool) -> Html {
     html! {
         div.table {
             table {
@@ -286,7 +286,7 @@ fn split_addr(addr: &str) -> (&str, &str) {
     (host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host), port)
 }
 
-fn coordinators(group: &Coordinators, view: &View) -> Markup {
+fn coordinators(group: &Coordinators, view: &View) -> Html {
     html! {
         div.table {
             table {
@@ -313,7 +313,7 @@ fn coordinators(group: &Coordinators, view: &View) -> Markup {
     }
 }
 
-fn moves(moves: &[Move]) -> Markup {
+fn moves(moves: &[Move]) -> Html {
     html! {
         div.table {
             table {
@@ -336,7 +336,7 @@ fn moves(moves: &[Move]) -> Markup {
     }
 }
 
-fn shards(shards: &[ShardStatus], colours: &Colours) -> Markup {
+fn shards(shards: &[ShardStatus], colours: &Colours) -> Html {
     html! {
         div.table {
             table {
@@ -367,7 +367,7 @@ fn shards(shards: &[ShardStatus], colours: &Colours) -> Markup {
     }
 }
 
-fn dot(colour: &str) -> Markup {
+fn dot(colour: &str) -> Html {
     html! { span class={ "dot " (colour) } {} }
 }
 

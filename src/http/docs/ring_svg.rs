@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quoring_api::ids::{Position, WorkerId};
 use quoring_core::coordinator::status::ShardStatus;
 
@@ -64,7 +64,7 @@ fn point(fraction: f64) -> (f64, f64) {
 }
 
 /// Draws the ring of these shards.
-pub(crate) fn draw(shards: &[ShardStatus], colours: &Colours) -> Markup {
+pub(crate) fn draw(shards: &[ShardStatus], colours: &Colours) -> Html {
     let segments = segments(shards);
     html! {
         svg.ring viewBox="0 0 200 200" role="img" aria-label="The ring, coloured by primary" {
@@ -78,7 +78,7 @@ pub(crate) fn draw(shards: &[ShardStatus], colours: &Colours) -> Markup {
     }
 }
 
-fn arc(segment: &Segment<'_>, colour: &str) -> Markup {
+fn arc(segment: &Segment<'_>, colour: &str) -> Html {
     let from = fraction(segment.start);
     let to = if segment.end == Position(0) { 1.0 } else { fraction(segment.end) };
     let title = html! {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 
 use super::{
     history::{Outcome, seconds},
@@ -44,7 +44,7 @@ pub fn timeline(report: &Report, violation: &Violation) -> String {
     let svg = html! {
         svg xmlns="http://www.w3.org/2000/svg" role="img" width=(width) height=(height) {
             title { (title) }
-            style { (PreEscaped(STYLE)) }
+            style { (Html::from_already_escaped_const(STYLE)) }
             rect width="100%" height="100%" fill="#fff" {}
             text.title x=(MARGIN) y="38" { (title) }
             text x=(MARGIN) y="62" { (violation.explanation()) }
@@ -75,7 +75,7 @@ pub fn timeline(report: &Report, violation: &Violation) -> String {
 }
 
 /// Draws the run to scale, with a lane for each node and kind of fault. Returns its lower edge too.
-fn whole_run(report: &Report, violation: &Violation, width: usize, top: usize) -> (Markup, usize) {
+fn whole_run(report: &Report, violation: &Violation, width: usize, top: usize) -> (Html, usize) {
     let end = report.history.iter().map(|entry| entry.returned).fold(1, u64::max);
     let x = |moment: u64| LABELS_WIDTH + (moment.min(end) * width as u64 / end) as usize;
     let mut lanes = BTreeMap::<_, Vec<_>>::new();
