@@ -123,9 +123,15 @@ impl Delete {
             confirm(&format!("Delete {found}{place} with the prefix {}?", printable::json(prefix)))?;
         }
         let done = match table {
-            Some(table) => client.delete_rows(table, &names).await?,
-            None => client.delete_keys(&names).await?,
+            Some(table) => client.delete_rows(table, &names).await,
+            None => client.delete_keys(&names).await,
         };
+        let done = done.map_err(|error| match error.may_have_been_applied() {
+            true => {
+                Failure::Failed(format!("{}; repeat the command to delete the rest", Failure::from(error)))
+            }
+            false => error.into(),
+        })?;
         print_line(&format!("deleted {}", counted(done.deleted, noun)))?;
         match done.kept {
             0 => Ok(()),

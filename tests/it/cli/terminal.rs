@@ -208,3 +208,10 @@ async fn tab_completes_names_and_lists_are_tables() {
     let (_, shown) = Terminal::with_variables("NO_COLOR=1", &server, "coordinators").ends().await;
     assert!(shown.contains("leader") && !shown.contains('\x1b'), "{shown:?}");
 }
+
+#[tokio::test]
+async fn a_delete_by_prefix_that_gets_no_answer_asks_to_be_repeated() {
+    let (code, shown) = Terminal::start(&node().await, "delete --prefix a/ --yes --timeout 1s").ends().await;
+    assert_eq!(code, Some(1));
+    assert!(shown.contains("repeat the command to delete the rest"), "{shown}");
+}
