@@ -31,7 +31,8 @@ use crate::{
     runtime::clock::Moment,
 };
 
-/// The fewest items that a shard is asked for, unless the page is smaller.
+/// The fewest items that a shard is asked for if its arc does not predict its share, unless the page is
+/// smaller.
 const MIN_SHARE: f64 = 32.0;
 
 /// The part of a page's bytes that a shard may return beyond twice its share, unless that doubles it.
@@ -288,7 +289,10 @@ impl<'a, S: Shards> Rounds<'a, S> {
             false => 1.0 / width as f64,
         };
         let (expected, growth) = (f64::from(limit) * fraction, f64::from(self.done).exp2());
-        let items = (expected + 3.0 * expected.sqrt() + 4.0).max(MIN_SHARE) * growth;
+        // Every shard may have the same folded prefixes.
+        let is_predicted = self.partitioner.spreads_evenly() && self.goal.selection.fold.is_none();
+        let fewest = if is_predicted { 0.0 } else { MIN_SHARE };
+        let items = (expected + 3.0 * expected.sqrt() + 4.0).max(fewest) * growth;
         let bytes = f64::from(MAX_PAGE_BYTES) * (2.0 * fraction + BYTES_MARGIN.min(2.0 * fraction)) * growth;
         ((items as u32).min(limit), (bytes as u32).min(MAX_PAGE_BYTES))
     }
