@@ -297,7 +297,7 @@ pub(super) static ROUTES: &[Route] = &[
     ]),
     control("/cluster/keyspaces/{name}/keys", Tag::Cluster, About::Keyspace, &[
         op(Delete, "Delete a range of a keyspace in batches", run!(keyspace_keys::delete), Operate, Changes)
-            .with(&[Prefix, From, To, All, DryRun], Nothing, Shows(of::<DeletedKeys>), &[200, 404, 409])
+            .with(&[Prefix, From, To, All, Cursor, DryRun], Nothing, Shows(of::<DeletedKeys>), &[200, 404, 409])
             .interruptible(),
     ]),
     control("/cluster/keyspaces/{name}/restore", Tag::Cluster, About::Keyspace, &[

@@ -1,5 +1,7 @@
 //! `quoring keyspace delete-keys`: deletes a range that is too large for one call of etcd's API.
 
+use std::{thread::sleep, time::Duration};
+
 use clap::{ArgGroup, Args};
 
 use crate::cli::{
@@ -8,9 +10,9 @@ use crate::cli::{
     operations::review::Review,
 };
 
-/// The requests in a row that may delete nothing, because their outcome is unknown or a compaction came
-/// between.
+/// The requests in a row that may make no progress, as during an election, and the pause after each.
 const MAX_FRUITLESS_REQUESTS: u32 = 10;
+const FRUITLESS_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("range").required(true).multiple(true))]
@@ -35,30 +37,42 @@ pub(super) struct DeleteKeys {
 
 impl DeleteKeys {
     pub(super) fn run(&self, connection: &Connection) -> Result<(), Failure> {
-        let range = [
-            ("prefix", self.prefix.clone()),
-            ("from", self.from.clone()),
-            ("to", self.to.clone()),
-            ("all", self.all.then(|| "true".to_owned())),
-        ];
-        let first =
-            self.review.run_operation(connection, |client| client.delete_keyspace_keys(&self.name, &range));
-        let Some(mut last) = first? else { return Ok(()) };
-        let mut deleted = last.deleted;
-        let mut fruitless = 0;
-        while last.more {
+        let range = |cursor| {
+            [
+                ("prefix", self.prefix.clone()),
+                ("from", self.from.clone()),
+                ("to", self.to.clone()),
+                ("all", self.all.then(|| "true".to_owned())),
+                ("cursor", cursor),
+            ]
+        };
+        let first = self
+            .review
+            .run_operation(connection, |client| client.delete_keyspace_keys(&self.name, &range(None)));
+        let Some(first) = first? else { return Ok(()) };
+        let (mut deleted, mut cursor, mut fruitless) = (first.deleted, first.next, 0);
+        while cursor.is_some() {
             eprintln!("{deleted} keys are deleted so far");
-            let stopped =
-                |why| Failure::Failed(format!("{deleted} keys are deleted; repeat the command: {why}"));
-            fruitless = if last.deleted == 0 { fruitless + 1 } else { 0 };
-            if fruitless == MAX_FRUITLESS_REQUESTS {
-                return Err(stopped("the keyspace makes no progress".to_owned()));
+            let answer = block_on(async {
+                Ok(connection.client()?.delete_keyspace_keys(&self.name, &range(cursor.clone())).run().await)
+            })?;
+            let (is_passing, why) = match answer {
+                Ok(done) if done.deleted > 0 || done.next != cursor => {
+                    (deleted, cursor, fruitless) = (deleted + done.deleted, done.next, 0);
+                    continue;
+                }
+                Ok(_) => (true, "the keyspace makes no progress".to_owned()),
+                Err(error) => {
+                    (error.is_transient() || error.may_have_been_applied(), Failure::from(error).to_string())
+                }
+            };
+            fruitless += 1;
+            if !is_passing || fruitless == MAX_FRUITLESS_REQUESTS {
+                return Err(Failure::Failed(format!(
+                    "{deleted} keys are deleted; repeat the command: {why}"
+                )));
             }
-            let next = block_on(async {
-                Ok(connection.client()?.delete_keyspace_keys(&self.name, &range).run().await?)
-            });
-            last = next.map_err(|why| stopped(why.to_string()))?;
-            deleted += last.deleted;
+            sleep(FRUITLESS_PAUSE);
         }
         print_line(&format!("deleted: {deleted}"))
     }

@@ -1,8 +1,9 @@
 //! `DELETE /cluster/keyspaces/{name}/keys`: deletes a range that is too large for one revision, in batches.
 //!
-//! A request works for a part of its time, or until its client leaves, and says whether keys are left. It
-//! needs no cursor, because the next request finds the first key that is left.
+//! A request works for a part of its time, or until its client leaves, and returns a cursor. Without one, each
+//! request would pass the keys that are deleted already, and count those that are left.
 
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use quoring_api::{
@@ -44,16 +45,19 @@ const KEYSPACE_DELETE_BATCH_KEYS: i64 = 1_000;
 /// A request begins no further batch after this part of its time, so that its last one has a known outcome.
 const BATCHES_TIME_DIVISOR: u32 = 3;
 
+/// The most bytes of a key in a cursor, which has to fit into a URL.
+const MAX_CURSOR_KEY_BYTES: usize = 1_024;
+
+/// As in etcd's API, this names a keyspace's newest revision.
+const NEWEST: Revision = 0;
+
 pub(crate) async fn delete(mut call: Call) -> Result<Response, Problem> {
     let [name] = call.take_names()?;
     let status = find_to_delete(&call, &name).await?;
-    let span = span(&call.params()?)?;
-    let mut deletion = Deletion {
-        keyspace: open(&call, &name)?,
-        rest: span,
-        revision: status.revision,
-        deadline: call.deadline,
-    };
+    let (rest, revision) =
+        call.params().and_then(|params| resume(span(&params)?, params.get("cursor")?, status.revision))?;
+    let mut deletion =
+        Deletion { keyspace: open(&call, &name)?, rest, revision, deadline: call.deadline, deleted: 0 };
     if call.is_dry_run {
         let count = deletion.list().await.map_err(problem)?.count;
         let mut preview = Preview::accepted(call.backend().require_map()?.epoch);
@@ -62,26 +66,47 @@ pub(crate) async fn delete(mut call: Call) -> Result<Response, Problem> {
         return plans::respond(None, vec![action], preview);
     }
     let until = Instant::now() + call.timeout / BATCHES_TIME_DIVISOR;
-    let mut done = DeletedKeys::default();
     let mut waiting = Waiting::begin(&mut call, WaitKind::Request)?;
     let mut may_go_on = || Instant::now() < until && waiting.interrupted().now_or_never().is_none();
-    loop {
-        match deletion.batch(&mut done).await {
-            Ok(()) if done.more && may_go_on() => continue,
-            Ok(()) => {}
+    let revision = loop {
+        match deletion.batch().await {
+            Ok(true) if may_go_on() => {}
+            Ok(has_more) => break has_more.then_some(revision),
+            Err(Failure::Refused(Refusal::Compacted(_))) => break Some(NEWEST),
             // The next request goes on, and gets any error that lasts.
-            Err(failure) if done.deleted > 0 || is_passing(&failure) => done.more = true,
+            Err(Failure::Failed(error)) if error.outcome() == Effect::Unknown => break Some(revision),
+            Err(_) if deletion.deleted > 0 => break Some(revision),
             Err(failure) => return Err(problem(failure)),
         }
-        return response::json(&done);
-    }
+    };
+    let mut done = DeletedKeys::default();
+    done.deleted = deletion.deleted;
+    done.next = revision.map(|revision| cursor(&deletion.rest.key, revision));
+    response::json(&done)
 }
 
-fn is_passing(failure: &Failure) -> bool {
-    match failure {
-        Failure::Failed(error) => error.outcome() == Effect::Unknown,
-        Failure::Refused(refusal) => matches!(refusal, Refusal::Compacted(_)),
+/// A shortened key lies before keys that are deleted already, and only the newest revision lacks those.
+fn cursor(key: &[u8], revision: Revision) -> String {
+    let (key, revision) = match key.split_at_checked(MAX_CURSOR_KEY_BYTES) {
+        Some((start, _)) => (start, NEWEST),
+        None => (key, revision),
+    };
+    URL_SAFE_NO_PAD.encode([&revision.to_be_bytes()[..], key].concat())
+}
+
+/// Returns what a cursor leaves of a span, and the revision at which to list that.
+fn resume(mut span: Span, cursor: Option<&str>, newest: Revision) -> Result<(Span, Revision), Problem> {
+    let Some(cursor) = cursor else { return Ok((span, newest)) };
+    let bytes = URL_SAFE_NO_PAD.decode(cursor).unwrap_or_default();
+    let invalid = || Problem::invalid("the 'cursor' is not the 'next' of a request for this range");
+    let (revision, key) = bytes.split_first_chunk().ok_or_else(invalid)?;
+    let key = span.key.clone().max(Bytes::copy_from_slice(key));
+    if !span.contains(&key) {
+        return Err(invalid());
     }
+    span.key = key;
+    let revision = Some(Revision::from_be_bytes(*revision)).filter(|it| (1..=newest).contains(it));
+    Ok((span, revision.unwrap_or(newest)))
 }
 
 /// Returns the keys that `prefix`, `from` and `to` select.
@@ -112,6 +137,7 @@ struct Deletion {
     /// All lists name one revision, so that only the first one counts the whole range.
     revision: Revision,
     deadline: Instant,
+    deleted: u64,
 }
 
 /// The next keys of a range.
@@ -143,19 +169,20 @@ impl Deletion {
         Ok(Listed { batch, count, has_more })
     }
 
-    async fn batch(&mut self, done: &mut DeletedKeys) -> Result<(), Failure> {
+    /// Deletes the next keys, and returns whether further ones follow.
+    async fn batch(&mut self) -> Result<bool, Failure> {
         let Listed { batch, has_more, .. } = self.list().await?;
         if let Some(span) = batch {
-            self.rest.key = span.end.clone();
+            let end = span.end.clone();
             let Outcome::Delete { deleted, .. } =
                 self.run(Op::Delete { span, wants_previous: false }).await?
             else {
                 return Err(unexpected());
             };
-            done.deleted += deleted as u64;
+            self.deleted += deleted as u64;
+            self.rest.key = end;
         }
-        done.more = has_more;
-        Ok(())
+        Ok(has_more)
     }
 }
 
@@ -179,5 +206,15 @@ mod tests {
             ["", "prefix=", "prefix=a&to=", "from=b&to=a", "prefix=a&from=b"].map(parse),
             [const { None }; 5]
         );
+    }
+
+    #[test]
+    fn a_cursor_narrows_a_span_and_keeps_its_revision() {
+        let after = |key: &str, at| resume(Span::new("b", "d"), Some(&cursor(key.as_bytes(), at)), 9).ok();
+        assert_eq!(after("c", 5), Some((Span::new("c", "d"), 5)));
+        assert_eq!(after("a", NEWEST), Some((Span::new("b", "d"), 9)));
+        assert_eq!(after("c", 10), Some((Span::new("c", "d"), 9)));
+        assert_eq!(after(&"c".repeat(2_000), 5), Some((Span::new("c".repeat(MAX_CURSOR_KEY_BYTES), "d"), 9)));
+        assert_eq!(after("d", 5), None);
     }
 }

@@ -60,7 +60,7 @@ async fn a_flood_of_keys_is_listed_and_then_deleted_by_the_command_that_the_erro
     leaving.shutdown().await.unwrap();
     let mut answer = String::new();
     leaving.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.contains(r#"{"deleted":1000,"more":true}"#), "{answer}");
+    assert!(answer.contains(r#"{"deleted":1000,"next":""#), "{answer}");
 
     let server = format!("--server=127.0.0.1:{}", cluster.any().port);
     let output = quoring(&std::env::temp_dir(), &[&command[1..], &[&*server]].concat()).await.exits(0).stdout;

@@ -88,6 +88,6 @@ pub struct KeyspaceSettings {
 pub struct DeletedKeys {
     /// The number of keys that are known to be deleted.
     pub deleted: u64,
-    /// Whether the range may have further keys. The same request then goes on.
-    pub more: bool,
+    /// The `cursor` with which the same request goes on, or null at the end of the range.
+    pub next: Option<String>,
 }
