@@ -112,7 +112,8 @@ impl Watch<'_> {
         let touches =
             |(it, key): &(u64, Vec<u8>), gap: &mut Gap| *it == space && encode(key) <= end && start <= gap.to;
         for ((_, key), gap) in all.extract_if(.., touches) {
-            (from, to) = (from.min(key), to.max(gap.to));
+            from = from.min(key);
+            to = to.max(gap.to);
         }
         let since = Some(Opened(self.gaps.opened.fetch_add(1, SeqCst) + 1));
         all.insert((space, from), Gap { to, since });

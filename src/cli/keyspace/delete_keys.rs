@@ -50,7 +50,9 @@ impl DeleteKeys {
             .review
             .run_operation(connection, |client| client.delete_keyspace_keys(&self.name, &range(None)));
         let Some(first) = first? else { return Ok(()) };
-        let (mut deleted, mut cursor, mut fruitless) = (first.deleted, first.next, 0);
+        let mut deleted = first.deleted;
+        let mut cursor = first.next;
+        let mut fruitless = 0;
         while cursor.is_some() {
             eprintln!("{deleted} keys are deleted so far");
             let answer = block_on(async {
@@ -58,7 +60,9 @@ impl DeleteKeys {
             })?;
             let (is_passing, why) = match answer {
                 Ok(done) if done.deleted > 0 || done.next != cursor => {
-                    (deleted, cursor, fruitless) = (deleted + done.deleted, done.next, 0);
+                    deleted += done.deleted;
+                    cursor = done.next;
+                    fruitless = 0;
                     continue;
                 }
                 Ok(_) => (true, "the keyspace makes no progress".to_owned()),

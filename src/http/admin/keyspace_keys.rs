@@ -1,7 +1,7 @@
 //! `DELETE /cluster/keyspaces/{name}/keys`: deletes a range that is too large for one revision, in batches.
 //!
-//! A request works for a part of its time, or until its client leaves, and returns a cursor. Without one, each
-//! request would pass the keys that are deleted already, and count those that are left.
+//! A request works for a part of its time, or until its client leaves, and returns a cursor. Without one,
+//! each request would pass the keys that are deleted already, and count those that are left.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
