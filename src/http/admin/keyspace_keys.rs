@@ -3,6 +3,8 @@
 //! A request works for a part of its time, or until its client leaves, and returns a cursor. Without one,
 //! each request would pass the keys that are deleted already, and count those that are left.
 
+use std::time::Duration;
+
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -44,6 +46,8 @@ const KEYSPACE_DELETE_BATCH_KEYS: i64 = 1_000;
 
 /// A request begins no further batch after this part of its time, so that its last one has a known outcome.
 const BATCHES_TIME_DIVISOR: u32 = 3;
+/// It also ends after this time, because its client may have a shorter timeout than the cluster.
+const MAX_BATCHES_TIME: Duration = Duration::from_secs(2);
 
 /// The most bytes of a key in a cursor, which has to fit into a URL.
 const MAX_CURSOR_KEY_BYTES: usize = 1_024;
@@ -65,7 +69,7 @@ pub(crate) async fn delete(mut call: Call) -> Result<Response, Problem> {
         let action = format!("delete {} of the keyspace {name}", words::counted(count as u64, "key"));
         return plans::respond(None, vec![action], preview);
     }
-    let until = Instant::now() + call.timeout / BATCHES_TIME_DIVISOR;
+    let until = Instant::now() + (call.timeout / BATCHES_TIME_DIVISOR).min(MAX_BATCHES_TIME);
     let mut waiting = Waiting::begin(&mut call, WaitKind::Request)?;
     let mut may_go_on = || Instant::now() < until && waiting.interrupted().now_or_never().is_none();
     let revision = loop {

@@ -63,7 +63,8 @@ async fn a_flood_of_keys_is_listed_and_then_deleted_by_the_command_that_the_erro
     assert!(answer.contains(r#"{"deleted":1000,"next":""#), "{answer}");
 
     let server = format!("--server=127.0.0.1:{}", cluster.any().port);
-    let output = quoring(&std::env::temp_dir(), &[&command[1..], &[&*server]].concat()).await.exits(0).stdout;
+    let arguments = [&command[1..], &[&*server, "--timeout=60s"]].concat();
+    let output = quoring(&std::env::temp_dir(), &arguments).await.exits(0).stdout;
     assert!(output.ends_with(&format!("deleted: {}\n", EVENTS - 1_000)), "{output}");
     assert_eq!(etcd.range(under("/")).await.unwrap().count, 1);
 }
