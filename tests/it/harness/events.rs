@@ -9,7 +9,10 @@ use hyper::{Request, body::Frame, client::conn::http1};
 use hyper_util::rt::TokioIo;
 use quoring_client::tls::{ClientFiles, client_config};
 use serde_json::Value;
-use tokio::{net::TcpStream, time::timeout};
+use tokio::{
+    net::TcpStream,
+    time::{Instant, timeout},
+};
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -41,8 +44,8 @@ impl Event {
         let data = serde_json::from_str(&field(data, "data: ")).unwrap();
         let event = Self { name: field(name, "event: "), id, data };
         match event.name.as_str() {
-            "put" | "delete" | "expire" => assert_ne!(event.id.as_deref(), Some(""), "{text}"),
-            "synced" | "progress" => assert!(event.id.as_ref().is_some_and(|id| !id.is_empty()), "{text}"),
+            "put" | "delete" | "expire" | "progress" => assert_ne!(event.id.as_deref(), Some(""), "{text}"),
+            "synced" => assert!(event.id.as_ref().is_some_and(|id| !id.is_empty()), "{text}"),
             "reset" => assert_eq!(event.id.as_deref(), Some(""), "{text}"),
             name => assert_eq!(name, "problem"),
         }
@@ -200,6 +203,7 @@ impl Stream {
                 if event.name != "progress" {
                     return event;
                 }
+                assert!(event.id.is_some(), "a synced stream has no position");
             }
         };
         timeout(HEAL, read).await.expect("a stream has nothing but progress")
@@ -219,13 +223,18 @@ impl Stream {
     /// Returns the events before the next `synced`, or the reason why the stream has ended without one.
     pub(crate) async fn until_synced(&mut self) -> Result<Vec<Event>, String> {
         let mut events = Vec::new();
+        let mut deadline = Instant::now() + HEAL;
         loop {
             let event = self.next().await.ok_or("the stream has ended")?;
             match event.name.as_str() {
                 "synced" => return Ok(events),
                 "problem" => return Err(event.data.to_string()),
-                "progress" => panic!("progress before synced, after {events:?}"),
-                _ => events.push(event),
+                // A replay that takes long has heartbeats too.
+                "progress" => assert!(Instant::now() < deadline, "a stream has nothing but progress"),
+                _ => {
+                    events.push(event);
+                    deadline = Instant::now() + HEAL;
+                }
             }
         }
     }
