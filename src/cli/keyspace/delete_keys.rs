@@ -1,8 +1,11 @@
 //! `quoring keyspace delete-keys`: deletes a range that is too large for one call of etcd's API.
 
-use std::{thread::sleep, time::Duration};
+use std::time::Duration;
 
 use clap::{ArgGroup, Args};
+use quoring_api::bodies::keyspaces::DeletedKeys;
+use quoring_client::{Client, Error, Operation};
+use tokio::time::sleep;
 
 use crate::cli::{
     data::{Connection, block_on},
@@ -37,47 +40,53 @@ pub(super) struct DeleteKeys {
 
 impl DeleteKeys {
     pub(super) fn run(&self, connection: &Connection) -> Result<(), Failure> {
-        let range = |cursor| {
-            [
-                ("prefix", self.prefix.clone()),
-                ("from", self.from.clone()),
-                ("to", self.to.clone()),
-                ("all", self.all.then(|| "true".to_owned())),
-                ("cursor", cursor),
-            ]
-        };
-        let first = self
-            .review
-            .run_operation(connection, |client| client.delete_keyspace_keys(&self.name, &range(None)));
-        let Some(first) = first? else { return Ok(()) };
-        let mut deleted = first.deleted;
-        let mut cursor = first.next;
+        if self.review.approves(connection, |client| self.request(client, None))? {
+            // One client makes all requests, so that it leaves a node that has failed.
+            let deleted = block_on(async { self.delete(&connection.client()?).await })?;
+            print_line(&format!("deleted: {deleted}"))?;
+        }
+        Ok(())
+    }
+
+    fn request<'c>(&self, client: &'c Client, cursor: Option<String>) -> Operation<'c, DeletedKeys> {
+        let range = [
+            ("prefix", self.prefix.clone()),
+            ("from", self.from.clone()),
+            ("to", self.to.clone()),
+            ("all", self.all.then(|| "true".to_owned())),
+            ("cursor", cursor),
+        ];
+        client.delete_keyspace_keys(&self.name, &range)
+    }
+
+    async fn delete(&self, client: &Client) -> Result<u64, Failure> {
+        let mut deleted = 0;
+        let mut cursor = None;
         let mut fruitless = 0;
-        while cursor.is_some() {
-            eprintln!("{deleted} keys are deleted so far");
-            let answer = block_on(async {
-                Ok(connection.client()?.delete_keyspace_keys(&self.name, &range(cursor.clone())).run().await)
-            })?;
-            let (is_passing, why) = match answer {
+        loop {
+            let (may_pass, why) = match self.request(client, cursor.clone()).run().await {
+                Ok(done) if done.next.is_none() => return Ok(deleted + done.deleted),
                 Ok(done) if done.deleted > 0 || done.next != cursor => {
                     deleted += done.deleted;
                     cursor = done.next;
                     fruitless = 0;
+                    eprintln!("{deleted} keys are deleted so far");
                     continue;
                 }
                 Ok(_) => (true, "the keyspace makes no progress".to_owned()),
-                Err(error) => {
-                    (error.is_transient() || error.may_have_been_applied(), Failure::from(error).to_string())
-                }
+                Err(error) if cursor.is_none() && !is_passing(&error) => return Err(error.into()),
+                Err(error) => (is_passing(&error), Failure::from(error).to_string()),
             };
             fruitless += 1;
-            if !is_passing || fruitless == MAX_FRUITLESS_REQUESTS {
-                return Err(Failure::Failed(format!(
-                    "{deleted} keys are deleted; repeat the command: {why}"
-                )));
+            if !may_pass || fruitless == MAX_FRUITLESS_REQUESTS {
+                let why = format!("at least {deleted} keys are deleted; repeat the command: {why}");
+                return Err(Failure::Failed(why));
             }
-            sleep(FRUITLESS_PAUSE);
+            sleep(FRUITLESS_PAUSE).await;
         }
-        print_line(&format!("deleted: {deleted}"))
     }
+}
+
+fn is_passing(error: &Error) -> bool {
+    error.is_transient() || error.may_have_been_applied()
 }

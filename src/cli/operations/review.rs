@@ -90,10 +90,19 @@ impl Review {
         connection: &Connection,
         operation: impl Fn(&Client) -> Operation<'_, T>,
     ) -> Result<Option<T>, Failure> {
-        let plan = || block_on(async { Ok(operation(&connection.client()?).dry_run().await?) });
         let run = || block_on(async { Ok(operation(&connection.client()?).run().await?) });
-        let apply = |shown: ChangePlan| holds(&shown, &plan()?).then(run).transpose();
-        self.decide(plan, |_| true, apply)
+        self.approves(connection, &operation)?.then(run).transpose()
+    }
+
+    /// Returns whether to run such an operation now.
+    pub(in crate::cli) fn approves<T>(
+        &self,
+        connection: &Connection,
+        operation: impl Fn(&Client) -> Operation<'_, T>,
+    ) -> Result<bool, Failure> {
+        let plan = || block_on(async { Ok(operation(&connection.client()?).dry_run().await?) });
+        let apply = |shown: ChangePlan| Ok(holds(&shown, &plan()?).then_some(()));
+        Ok(self.decide(plan, |_| true, apply)?.is_some())
     }
 
     /// Shows plans until one is applied. `apply` returns `None` for a plan that is outdated.

@@ -104,11 +104,12 @@ fn resume(mut span: Span, cursor: Option<&str>, newest: Revision) -> Result<(Spa
     let bytes = URL_SAFE_NO_PAD.decode(cursor).unwrap_or_default();
     let invalid = || Problem::invalid("the 'cursor' is not the 'next' of a request for this range");
     let (revision, key) = bytes.split_first_chunk().ok_or_else(invalid)?;
-    let key = span.key.clone().max(Bytes::copy_from_slice(key));
-    if !span.contains(&key) {
+    if *key < *span.key {
+        return Ok((span, newest));
+    } else if !span.contains(key) {
         return Err(invalid());
     }
-    span.key = key;
+    span.key = Bytes::copy_from_slice(key);
     let revision = Some(Revision::from_be_bytes(*revision)).filter(|it| (1..=newest).contains(it));
     Ok((span, revision.unwrap_or(newest)))
 }
@@ -216,7 +217,7 @@ mod tests {
     fn a_cursor_narrows_a_span_and_keeps_its_revision() {
         let after = |key: &str, at| resume(Span::new("b", "d"), Some(&cursor(key.as_bytes(), at)), 9).ok();
         assert_eq!(after("c", 5), Some((Span::new("c", "d"), 5)));
-        assert_eq!(after("a", NEWEST), Some((Span::new("b", "d"), 9)));
+        assert_eq!(after("a", 5), Some((Span::new("b", "d"), 9)));
         assert_eq!(after("c", 10), Some((Span::new("c", "d"), 9)));
         assert_eq!(after(&"c".repeat(2_000), 5), Some((Span::new("c".repeat(MAX_CURSOR_KEY_BYTES), "d"), 9)));
         assert_eq!(after("d", 5), None);

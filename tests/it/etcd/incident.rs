@@ -4,8 +4,8 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use quoring_etcd::*;
 use serde_json::json;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
+    io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional},
+    net::{TcpListener, TcpStream},
 };
 
 use super::{client::*, site::*};
@@ -67,4 +67,32 @@ async fn a_flood_of_keys_is_listed_and_then_deleted_by_the_command_that_the_erro
     let output = quoring(&std::env::temp_dir(), &arguments).await.exits(0).stdout;
     assert!(output.ends_with(&format!("deleted: {}\n", EVENTS - 1_000)), "{output}");
     assert_eq!(etcd.range(under("/")).await.unwrap().count, 1);
+}
+
+#[tokio::test]
+async fn the_deletion_of_a_range_leaves_a_node_that_does_not_answer_it() {
+    let cluster = Cluster::start("etcd-deletion", Spec { nodes: 1, shards: 1, ..Spec::both_roles() }).await;
+    let port = cluster.any().port;
+    let etcd = Etcd::plain(port).await;
+    until_ok(async || etcd.put("/events/1", "").await).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let servers = format!("--server={},127.0.0.1:{port}", listener.local_addr().unwrap());
+    // This node serves the plan, and hangs up on the deletion.
+    let failing = tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                let mut head = [0; 4_096];
+                let length = client.peek(&mut head).await.unwrap_or(0);
+                let head = String::from_utf8_lossy(&head[..length]);
+                if !head.starts_with("DELETE") || head.contains("dry_run") {
+                    let mut node = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+                    drop(copy_bidirectional(&mut client, &mut node).await);
+                }
+            });
+        }
+    });
+    let arguments = ["keyspace", "delete-keys", "default", "--prefix=/events/", "--yes", &servers];
+    quoring(&std::env::temp_dir(), &arguments).await.exits(0);
+    failing.abort();
+    assert_eq!(etcd.range(under("/")).await.unwrap().count, 0);
 }
