@@ -42,7 +42,7 @@ impl DeleteKeys {
     pub(super) fn run(&self, connection: &Connection) -> Result<(), Failure> {
         if self.review.approves(connection, |client| self.request(client, None))? {
             // One client makes all requests, so that it leaves a node that has failed.
-            let deleted = block_on(async { self.delete(&connection.client()?).await })?;
+            let deleted = block_on(async { self.delete(&connection.retrying_client()?).await })?;
             print_line(&format!("deleted: {deleted}"))?;
         }
         Ok(())
