@@ -49,7 +49,7 @@ fn is_at_rest(replica: &ShardReplica, key_range: KeyRange) -> Result<(), Fatal> 
             let (header, behind) = value.split_at(header_bytes);
             // The entry of a large value also has its size, if it was written at cluster version 14.
             let sized = [header, &(behind.len() as u64).to_be_bytes()].concat();
-            let is_sized = entries.get(&entry) == Some(&sized);
+            let is_sized = behind.len() >= 4 << 10 && entries.get(&entry) == Some(&sized);
             wanted.insert(entry, if is_sized { sized } else { header.to_vec() });
         }
     }
