@@ -1,5 +1,6 @@
 """What lists, deletes and misses cost beside large values, other keys, many shards and a queue."""
 
+import functools
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -9,6 +10,8 @@ from shapes_node import Node, node, put
 
 NDJSON = "application/x-ndjson"
 PREFIX_KEYS = 5_000
+# A prefix can be deleted only once, so each sample of a delete has its own.
+PREFIXES = ("app/", "bin/", "cfg/")
 
 
 def stream(store: Node, path: str, keys: int) -> None:
@@ -45,12 +48,12 @@ def prefixes(binary: Path) -> Iterator[tuple[str, float]]:
             "export": lambda: subprocess.run(export, check=True, capture_output=True, cwd=store.home),
         }
         costs: list[dict[str, float]] = []
-        for others in range(45_000), range(45_000, 495_000):
-            store.load(put(f"app/{number}") for number in range(PREFIX_KEYS))
+        for others in range(35_000), range(35_000, 485_000):
+            store.load(put(f"{prefix}{number}") for prefix in PREFIXES for number in range(PREFIX_KEYS))
             store.load(put(f"other/{number}") for number in others)
             store.restart()
             costs.append({name: store.cost(job) for name, job in jobs.items()})
-            costs[-1]["delete"] = store.cost(lambda: delete(store, "app/"), 1)
+            costs[-1]["delete"] = min(store.cost(functools.partial(delete, store, prefix), 1) for prefix in PREFIXES)
         for name, before in costs[0].items():
             yield f"CPU of a job on a prefix, when its table grows tenfold: {name}", costs[1][name] / before
 
