@@ -16,7 +16,7 @@ use quoring_core::shard::AnyShard;
 
 use crate::{
     cluster::{
-        replica::{ShardView, pins::Pins, shard::unavailable},
+        replica::{AppliedView, pins::Pins, shard::unavailable},
         rpc::backup::{ComparePin, Compared},
     },
     runtime::{
@@ -58,7 +58,7 @@ impl Comparisons {
 
     pub(super) async fn step(
         &self,
-        view: ShardView,
+        view: AppliedView,
         shard: AnyShard,
         request: ComparePin,
     ) -> Result<Compared, Error> {
@@ -85,7 +85,7 @@ impl Comparisons {
 impl Stage {
     fn step(
         &mut self,
-        view: &ShardView,
+        view: &AppliedView,
         shard: AnyShard,
         dir: &Path,
         request: ComparePin,

@@ -7,4 +7,5 @@ pub(crate) mod defaults;
 pub(crate) mod groups;
 pub(crate) mod requests;
 pub(crate) mod settings;
+pub(crate) mod views;
 pub(crate) mod wire;

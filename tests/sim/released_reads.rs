@@ -1,24 +1,30 @@
-//! A Rust program gets a leased cell from the router as it was written, however the program reads it.
+//! A Rust program reads cells and the name index in the forms that releases have promised.
 
-use quoring::cluster::router::{
-    Consistency, Router, Target,
-    across::{
-        names::{self, NameSelection},
-        scan,
+use std::ops::ControlFlow;
+
+use quoring::cluster::{
+    replica::{ShardReplica, ShardView},
+    router::{
+        Consistency, Router, Target,
+        across::{
+            names::{self, NameSelection},
+            scan,
+        },
     },
 };
 use quoring_api::{
     command::{Action, Columns, Command, Query, Write},
     error::Error,
 };
+use quoring_core::shard::{keys, view::View};
 use tokio::time::Instant;
 
 use super::{
     clients::TABLE,
     lease_faults::{grant, leased_write, must, name},
-    requests::{COLUMN, cell},
+    requests::{COLUMN, cell, put_text},
     rng,
-    scenario::{one_shard, play},
+    scenario::{leader, one_shard, play},
     transactions::requests::{op, transact},
 };
 
@@ -66,6 +72,46 @@ fn a_lease_leaves_no_trace_in_a_content_type() {
             {
                 assert!(answer.contains(&format!("content_type: {content_type:?}")), "{answer}");
             }
+        }
+        Ok(())
+    });
+}
+
+/// Returns the value of a key, as each method of a view gives it.
+fn view_in_every_way(view: &ShardView, key: &[u8]) -> Vec<Vec<u8>> {
+    let (end, mut values) = ([key, &[0]].concat(), vec![view.get(key).unwrap().unwrap().to_vec()]);
+    let mut visit = |_: &[u8], value: &[u8]| {
+        values.push(value.to_vec());
+        ControlFlow::Continue(())
+    };
+    view.scan(key, &end, &mut visit).unwrap();
+    view.scan_back(key, &end, &mut visit).unwrap();
+    assert!(view.probe(key, &end, &mut visit).unwrap());
+    values
+}
+
+#[test]
+fn an_entry_of_the_name_index_shows_no_size_behind_its_header() {
+    const VALUE_BYTES: usize = 5_000;
+    play("an_entry_shows_no_size", 1, &one_shard(3), |world, _| {
+        let map = world.map().unwrap();
+        let group = map.arcs().next().unwrap().1.group;
+        let place = leader(world, group)?;
+        put_text(world, place, ROW, "7".repeat(VALUE_BYTES))?.unwrap();
+        let replica = ShardReplica::get(world.nodes[place].headless().unwrap().host(), group).unwrap();
+        let reader = replica.reader();
+
+        let cell_key = keys::cell(TABLE, replica.any_shard().partitioner.position(ROW), ROW, COLUMN);
+        let entry_key = keys::name(group, TABLE, ROW, COLUMN);
+        let cell = reader.get(&cell_key).unwrap().unwrap();
+        let header = &cell[..cell.len() - VALUE_BYTES];
+        let stored_entry = reader.get(&entry_key).unwrap().unwrap();
+        assert_eq!(stored_entry, [header, &(VALUE_BYTES as u64).to_be_bytes()].concat());
+
+        for view in [replica.view().ok(), ShardView::of(reader).ok(), ShardView::bounded(reader).ok()] {
+            let view = view.unwrap();
+            assert_eq!(view_in_every_way(&view, &entry_key), [header; 4]);
+            assert_eq!(view_in_every_way(&view, &cell_key), [&cell[..]; 4]);
         }
         Ok(())
     });

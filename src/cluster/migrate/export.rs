@@ -42,7 +42,7 @@ use super::{
     stores::{OldDirectory, OldStore},
 };
 use crate::{
-    cluster::replica::ShardView,
+    cluster::replica::AppliedView,
     runtime::{
         backup::{Head, Location, Sink, Writer},
         clock::Clock,
@@ -177,7 +177,7 @@ async fn replicas<'s>(stores: &'s [OldStore], map: &Map) -> Result<Vec<Replica<'
             let shard = Shard { group: GroupId(group), partitioner: map.settings.partitioner };
             let last = Unapplied::of(store, group).await.map_err(Error::unreadable(dir))?.last();
             let Some(last) = last else { continue };
-            let view = ShardView::of(&store.reader(group)).map_err(Error::unreadable(dir))?;
+            let view = AppliedView::of(&store.reader(group)).map_err(Error::unreadable(dir))?;
             let counters = replay::old_counters(&view, shard).map_err(Error::unreadable(dir))?;
             let key_range = counters.and_then(|old| old.key_range).or(first_key_range(map, shard.group));
             let unknown = || Error::unreadable(dir)(format!("no map has its shard {group}"));
@@ -214,7 +214,8 @@ impl Ring<'_> {
         let parents = self.replicas.iter().filter(|replica| replica.key_range.contains(start));
         for replica in own.into_iter().chain(parents) {
             let OldStore { dir, store } = replica.store;
-            let view = ShardView::of(&store.reader(replica.shard.group.0)).map_err(Error::unreadable(dir))?;
+            let view =
+                AppliedView::of(&store.reader(replica.shard.group.0)).map_err(Error::unreadable(dir))?;
             let mut state = Overlay::new(&view);
             let mut shards = replay_log(replica, &mut state).await.map_err(Error::unreadable(dir))?;
             let Some((group, voters)) = shards.remove(&start) else { continue };
@@ -297,7 +298,7 @@ impl Ring<'_> {
 /// arcs, each with its voters.
 async fn replay_log(
     replica: &Replica<'_>,
-    state: &mut Overlay<'_, ShardView>,
+    state: &mut Overlay<'_, AppliedView>,
 ) -> Result<BTreeMap<Position, (GroupId, VoterStores)>, Fatal> {
     let fatal = |error: io::Error| Fatal(error.to_string());
     let mut log = Unapplied::of(&replica.store.store, replica.shard.group.0).await.map_err(fatal)?;

@@ -127,7 +127,7 @@ async fn grows(group: &ShardReplica, request: &Bytes) -> Result<bool, Error> {
     let request = request.clone();
     let grows = spawn_blocking(move || {
         let now = group.stamp().unwrap_or(Timestamp(0));
-        gate::decode(&request)?.grows(&group.view()?, group.any_shard(), now).map_err(unavailable)
+        gate::decode(&request)?.grows(&group.applied_view()?, group.any_shard(), now).map_err(unavailable)
     });
     grows.await.map_err(unavailable)?
 }

@@ -13,7 +13,7 @@ use super::{
     metered::{MeteredView, Metering},
     shard::{LocalShards, ShardReplica, unavailable},
     turns::Turn,
-    view::ShardView,
+    view::AppliedView,
 };
 use crate::{
     cluster::consensus::host::Host,
@@ -53,9 +53,9 @@ pub(super) async fn run_query(
     let (group, query, memory) = (group.clone(), query.clone(), LocalShards::of(host).row_memory.nothing());
     run_blocking(host.scan_permit(deadline), move || {
         let Some(metering) = Metering::of(&query) else {
-            return run_on_view(&group.view()?, &group, key_range, &query, now);
+            return run_on_view(&group.applied_view()?, &group, key_range, &query, now);
         };
-        let view = MeteredView::new(group.view()?, metering, memory);
+        let view = MeteredView::new(group.applied_view()?, metering, memory);
         let reading = run_on_view(&view, &group, key_range, &query, now)?;
         view.finish(reading)
     })
@@ -88,7 +88,7 @@ pub(super) async fn run_in_turn<'g>(
     let turn = turns.take(&read.keyspace, costs::of_scan(), deadline).await?;
     let (kept, group, query) = (list_views::view_of(host, group, query)?, group.clone(), query.clone());
     let scan = run_blocking(host.scan_permit(deadline), move || {
-        let (view, began) = (kept.map_or_else(|| group.view(), Ok)?, Instant::now());
+        let (view, began) = (kept.map_or_else(|| group.applied_view(), Ok)?, Instant::now());
         Ok((run_on_view(&view, &group, key_range, &query, now)?, began.elapsed()))
     });
     let (evaluation, work) = scan.await?;
@@ -150,7 +150,7 @@ fn run_inline(
     uses_files: bool,
 ) -> Result<Brief, Error> {
     let run = |view| {
-        let view = ShardView::bounded_over(view, uses_files);
+        let view = AppliedView::bounded_over(view, uses_files);
         let evaluation = run_on_view(&view, group, key_range, query, now);
         if view.exceeded_budget() { Ok(Brief::TooLong) } else { evaluation.map(Brief::Done) }
     };

@@ -12,7 +12,7 @@ use quoring_core::shard::{
 
 use super::{
     shard::{LocalShards, ShardReplica, unavailable},
-    view::ShardView,
+    view::AppliedView,
 };
 use crate::cluster::consensus::host::Host;
 
@@ -20,7 +20,11 @@ use crate::cluster::consensus::host::Host;
 const MAX_LIST_VIEWS: usize = 256;
 
 /// Returns the view of a query that reads a page.
-pub(super) fn view_of(host: &Host, group: &ShardReplica, query: &Query) -> Result<Option<ShardView>, Error> {
+pub(super) fn view_of(
+    host: &Host,
+    group: &ShardReplica,
+    query: &Query,
+) -> Result<Option<AppliedView>, Error> {
     let (id, may_begin) = match query {
         Query::Consul(Read { question: Question::List(_, part), .. }) => match part {
             Part::Index(id, from) => (id, from.is_empty()),
@@ -37,7 +41,7 @@ pub(super) fn view_of(host: &Host, group: &ShardReplica, query: &Query) -> Resul
         views.add(group.id(), *id, group.reader().view().map_err(unavailable)?, MAX_LIST_VIEWS);
     }
     let lost = || Error::Refused("the list has lost its view, as after a change of leader; ask again".into());
-    let mut view = ShardView::over(views.get(group.id(), *id).ok_or_else(lost)?);
+    let mut view = AppliedView::over(views.get(group.id(), *id).ok_or_else(lost)?);
     // An export would fill the whole cache with blocks that nobody reads again.
     view.fills_cache = !matches!(query, Query::Etcd(_));
     Ok(Some(view))

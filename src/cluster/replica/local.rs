@@ -108,7 +108,7 @@ async fn subscribe(
     if reply == refused {
         let _choosing = timeout_at(deadline, watched.choosing.lock()).await.map_err(unavailable)?;
         let tables =
-            shard::changes::tables_if_full(&group.view()?, group.any_shard()).map_err(unavailable)?;
+            shard::changes::tables_if_full(&group.applied_view()?, group.any_shard()).map_err(unavailable)?;
         reply = match tables.filter(|tables| !tables.contains(&scope.table)) {
             Some(tables) => match watched.choose(tables, owner) {
                 None => return Ok(refused),
@@ -126,7 +126,7 @@ async fn subscribe(
 
 /// Returns whether a replica has applied the end of its restore.
 pub(crate) fn is_sealed(group: &ShardReplica) -> Result<bool, Error> {
-    shard::import::is_sealed(&group.view()?, group.any_shard()).map_err(unavailable)
+    shard::import::is_sealed(&group.applied_view()?, group.any_shard()).map_err(unavailable)
 }
 
 /// Returns whether a replica may be that of a merged shard, and lack a part of the copy. No map says which
@@ -135,7 +135,7 @@ pub(crate) fn may_be_unfilled(group: &ShardReplica, map: &IndexedMap) -> Result<
     if group.id().0 <= map.settings.shards.into() || group.leads_with_whole_state() {
         return Ok(false);
     }
-    shard::merge::is_blank(&group.view()?, group.any_shard()).map_err(unavailable)
+    shard::merge::is_blank(&group.applied_view()?, group.any_shard()).map_err(unavailable)
 }
 
 #[cfg(not(test))]

@@ -26,7 +26,7 @@ use quoring_core::shard::{
     view::{Fatal, View, Visit},
 };
 
-use super::view::ShardView;
+use super::view::AppliedView;
 use crate::runtime::memory::{self, Reservation, budgets::ROW_BUDGET};
 
 /// What a column takes beyond its name and its value: its place in a list that doubles, and its allocations.
@@ -58,7 +58,7 @@ impl Metering {
 
 /// A view whose scans reserve memory for what they visit, and end if there is none.
 pub(super) struct MeteredView {
-    view: ShardView,
+    view: AppliedView,
     metering: Metering,
     memory: RefCell<Reservation>,
     visited_bytes: Cell<usize>,
@@ -66,7 +66,7 @@ pub(super) struct MeteredView {
 }
 
 impl MeteredView {
-    pub(super) fn new(view: ShardView, metering: Metering, memory: Reservation) -> Self {
+    pub(super) fn new(view: AppliedView, metering: Metering, memory: Reservation) -> Self {
         Self { view, metering, memory: memory.into(), visited_bytes: Cell::new(0), refusal: None.into() }
     }
 

@@ -42,17 +42,20 @@ use std::sync::atomic::Ordering;
 use quoring_api::{error::Error, ids::GroupId};
 use quoring_core::coordinator::load::Reading;
 
+pub(crate) use self::view::AppliedView;
 pub use self::{
     coordinator::{CoordinatorReplica, Shared},
     shard::{LocalShards, ShardReplica},
     sizes::Size,
-    view::ShardView,
 };
 use super::consensus::{copies::CopyReport, group::Group, host::Host};
 
 // The released name.
 #[doc(hidden)]
 pub use self::shard::LocalShards as Shards;
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use crate::released::views::ShardView;
 
 /// Returns the counters of a replica of either kind.
 pub fn reading(group: &Group) -> Reading {

@@ -44,7 +44,7 @@ impl Asked<'_> {
         let applied = self.group.reader().applied().map(|id| id.index);
         if applied.is_none() || applied != self.finding.examined {
             let readers = self.request.readers.iter().map(|(scope, after)| (&self.scopes[*scope], *after));
-            let (view, shard) = (self.group.view().ok()?, self.group.any_shard());
+            let (view, shard) = (self.group.applied_view().ok()?, self.group.any_shard());
             let (reached, with_news) =
                 changes::readers_with_news(&view, shard, self.request.key_range, readers).ok()??;
             self.finding = Finding { examined: applied, reached, with_news };

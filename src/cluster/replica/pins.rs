@@ -12,7 +12,7 @@ use quoring_core::shard::Shard;
 use raft_store::{Chunk, SnapshotPosition, SnapshotSource, StoreError};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::view::ShardView;
+use super::view::AppliedView;
 use crate::{cluster::consensus::host::Host, runtime::tasks::spawn};
 
 /// Maximum number of pins of one shard on a node. A further one replaces the one that would end first.
@@ -40,8 +40,8 @@ pub struct Pin {
 
 impl Pin {
     /// Returns the state. It includes the keys of the shards that share its space.
-    pub fn view(&self) -> ShardView {
-        ShardView::over(self.source.view().clone())
+    pub(crate) fn applied_view(&self) -> AppliedView {
+        AppliedView::over(self.source.view().clone())
     }
 
     /// Reads the chunk that follows a key, within the host's rate for all snapshots.

@@ -35,7 +35,7 @@ use super::{
     signals::Signals,
     sizes::{Age, Profiles, Size, Sizes},
     turns::Turns,
-    view::ShardView,
+    view::AppliedView,
     watched_tables::WatchedTables,
 };
 use crate::{
@@ -196,7 +196,7 @@ impl Rules for ShardPart {
 
     /// The siblings in the shard's space do not count.
     fn state_bytes(&self, state: &Reader, up_to: Option<&[u8]>) -> Option<u64> {
-        let view = ShardView::of(state).ok()?;
+        let view = AppliedView::of(state).ok()?;
         let arc = shard::key_range(&view, self.shard).ok()?.unwrap_or(KeyRange::FULL);
         let mut names = shard::names::preparation::own_entries(&view, self.shard).ok()?;
         let cells = match up_to {
@@ -262,13 +262,13 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
     }
 
     /// Returns a view of the applied state.
-    pub fn view(&self) -> Result<ShardView, Error> {
-        ShardView::of(self.reader()).map_err(unavailable)
+    pub(crate) fn applied_view(&self) -> Result<AppliedView, Error> {
+        AppliedView::of(self.reader()).map_err(unavailable)
     }
 
     /// Returns the arc recorded in its applied state; `None` before its first split.
     pub fn key_range(&self) -> Result<Option<KeyRange>, Error> {
-        let view = self.view()?;
+        let view = self.applied_view()?;
         shard::key_range(&view, self.any_shard()).map_err(unavailable)
     }
 
@@ -326,7 +326,7 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
     }
 
     fn measure_at(&self, age: Age) -> Result<(), Error> {
-        let view = self.view()?;
+        let view = self.applied_view()?;
         let key_range = shard::key_range(&view, self.any_shard()).map_err(unavailable)?;
         let bytes = match key_range {
             None => {
@@ -350,7 +350,7 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
         let _searching = self.part().searching.try_lock_for(SEARCH_WAIT);
         let _searching =
             _searching.ok_or_else(|| unavailable("an earlier search for its middle still runs"))?;
-        let view = self.view()?;
+        let view = self.applied_view()?;
         let middle = match shard::split_point(&view, key_range).map_err(unavailable)? {
             SplitPoint::Found(position) => Some(position),
             SplitPoint::None => None,
@@ -469,7 +469,7 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
     /// Returns where the next requests to this replica lie. All those of a small folder lie at its start.
     pub(crate) async fn sample_requests(&self) -> Result<Vec<Span>, Error> {
         let mut sample = self.sampler().sample().await;
-        let (view, arc) = (self.view()?, self.key_range()?.unwrap_or(KeyRange::FULL));
+        let (view, arc) = (self.applied_view()?, self.key_range()?.unwrap_or(KeyRange::FULL));
         let joined =
             spawn_blocking(move || shard::join_small_folders(&view, arc, &mut sample).map(|()| sample));
         joined.await.map_err(unavailable)?.map_err(unavailable)
@@ -486,14 +486,14 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
 
     /// Returns how far its idempotency records are from their bounds, if that can be read.
     pub fn idempotency_usage(&self) -> Option<IdempotencyUsage> {
-        shard::idempotency_usage(&self.view().ok()?, self.any_shard(), self.clock.now()).ok()
+        shard::idempotency_usage(&self.applied_view().ok()?, self.any_shard(), self.clock.now()).ok()
     }
 
     /// Returns by how many milliseconds the shard's time is ahead of the clocks; 0 if that is within the
     /// clocks' tolerance, or not known.
     pub fn time_ahead_ms(&self) -> u64 {
         let Some(now) = self.clock.stamp() else { return 0 };
-        let Ok(view) = self.view() else { return 0 };
+        let Ok(view) = self.applied_view() else { return 0 };
         let ahead = shard::last_time(&view, self.any_shard()).map_or(0, |at| at.0.saturating_sub(now.0));
         if ahead > MAX_SKEW_MS.unsigned_abs() { ahead } else { 0 }
     }

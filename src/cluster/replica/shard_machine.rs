@@ -23,7 +23,7 @@ use super::{
     locks::Locks,
     pins::{MAX_PINS, Pin, Pins},
     signals::Noted,
-    view::{ShardView, unreadable},
+    view::{AppliedView, unreadable},
 };
 use crate::cluster::consensus::entry;
 
@@ -172,7 +172,7 @@ impl Machine for ShardMachine {
         self.counters = None;
         self.holds.journal.record(None);
         self.holds.journal.show();
-        let view = ShardView::over(view.clone());
+        let view = AppliedView::over(view.clone());
         self.key_range = shard::key_range(&view, self.shard).map_err(fatal)?;
         self.holds.set_frozen(shard::merge::frozen(&view, self.shard).map_err(fatal)?);
         let (locks, records) = shard::intent::open_transactions(&view, self.shard).map_err(fatal)?;
@@ -210,7 +210,7 @@ impl Machine for ShardMachine {
 
     fn owned_keys_of(&self, fork: u64, view: &View) -> Result<OwnedKeys, Fatal> {
         let fork = AnyShard::new(GroupId(fork), self.shard.partitioner);
-        let key_range = shard::key_range(&ShardView::over(view.clone()), fork).map_err(fatal)?;
+        let key_range = shard::key_range(&AppliedView::over(view.clone()), fork).map_err(fatal)?;
         Ok(ownership(fork.group, key_range))
     }
 }

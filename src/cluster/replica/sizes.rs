@@ -17,7 +17,7 @@ use quoring_core::shard::{
 use raft_store::Reader;
 use tokio::time::Instant;
 
-use super::view::{ShardView, unreadable};
+use super::view::{AppliedView, unreadable};
 
 /// The rest after drawing a profile, while the files of its space keep changing, as a multiple of the work.
 const PROFILE_REST_FACTOR: u32 = 10;
@@ -176,8 +176,8 @@ impl Sizes {
     }
 }
 
-fn view(state: &Reader) -> Result<ShardView, Fatal> {
-    ShardView::of(state).map_err(unreadable)
+fn view(state: &Reader) -> Result<AppliedView, Fatal> {
+    AppliedView::of(state).map_err(unreadable)
 }
 
 fn size_of(state: &Reader) -> impl Fn(&[u8], &[u8]) -> Result<u64, Fatal> {

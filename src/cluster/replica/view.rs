@@ -58,7 +58,7 @@ impl ScanBudget {
 }
 
 /// A view of a shard's applied state at one moment, for queries.
-pub struct ShardView {
+pub(crate) struct AppliedView {
     view: View,
     budget: Option<ScanBudget>,
     /// Whether a bounded view may read from files. If not, a read that needs them exhausts the budget.
@@ -67,21 +67,15 @@ pub struct ShardView {
     pub(super) fills_cache: bool,
 }
 
-impl ShardView {
+impl AppliedView {
     /// Returns a view of the current state.
-    pub fn of(reader: &raft_store::Reader) -> Result<Self, StoreError> {
+    pub(crate) fn of(reader: &raft_store::Reader) -> Result<Self, StoreError> {
         reader.view().map(Self::over)
     }
 
-    /// Returns a view of the current state whose scans and lookups stop when they become many, for use on
-    /// threads that must not be blocked.
-    pub fn bounded(reader: &raft_store::Reader) -> Result<Self, StoreError> {
-        Ok(Self::bounded_over(reader.view()?, true))
-    }
-
-    /// Works as [`Self::bounded`]. Without files, only lookups that the store's memory answers are within the
-    /// budget.
-    pub(super) fn bounded_over(view: View, uses_files: bool) -> Self {
+    /// Returns a view whose scans and lookups stop when they become many, for use on threads that must not be
+    /// blocked. Without files, only lookups that the store's memory answers are within the budget.
+    pub(crate) fn bounded_over(view: View, uses_files: bool) -> Self {
         Self { view, budget: Some(ScanBudget::new()), uses_files, fills_cache: true }
     }
 
@@ -90,7 +84,7 @@ impl ShardView {
     }
 
     /// Returns whether a read of a bounded view has ended early: its results must not be used then.
-    pub fn exceeded_budget(&self) -> bool {
+    pub(crate) fn exceeded_budget(&self) -> bool {
         self.budget.as_ref().is_some_and(|budget| budget.is_exhausted.get())
     }
 
@@ -116,7 +110,7 @@ impl ShardView {
     }
 }
 
-impl view::View for ShardView {
+impl view::View for AppliedView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
         let Some(budget) = &self.budget else { return self.view.get(key).map_err(unreadable) };
         // Every query begins with the counters of its shard, which would be half of the lookups of a get.
@@ -192,9 +186,9 @@ mod tests {
     #[test]
     fn a_cached_view_leaves_every_scan_to_another_thread() {
         let reader = Store::open(Options::in_memory()).unwrap().reader(1);
-        let exceeds = |read: &dyn Fn(&ShardView)| {
+        let exceeds = |read: &dyn Fn(&AppliedView)| {
             [true, false].map(|uses_files| {
-                let view = ShardView::bounded_over(reader.view().unwrap(), uses_files);
+                let view = AppliedView::bounded_over(reader.view().unwrap(), uses_files);
                 read(&view);
                 view.exceeded_budget()
             })

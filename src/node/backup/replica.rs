@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     cluster::{
         consensus::snapshot::chunk_size::ChunkSize,
-        replica::{ShardView, pins::Pin, shard::unavailable},
+        replica::{AppliedView, pins::Pin, shard::unavailable},
         rpc::{
             backup::{ComparePin, Compared, EndHolds, Mark, Marked, ReadPin, ReadPinPart},
             deltas::{GetPinned, Pinned, SummarizePin},
@@ -100,7 +100,7 @@ fn check_whole(node: &Node) -> Result<(), Error> {
 }
 
 pub(in crate::node) async fn compare_pin(node: &Node, request: ComparePin) -> Result<Compared, Error> {
-    let view = pinned(node, request.group, request.pin, request.index).await?.view();
+    let view = pinned(node, request.group, request.pin, request.index).await?.applied_view();
     check_whole(node)?;
     if node.host.store().is_low_on_space() {
         return Err(unavailable("this node's disk has no space for an inventory"));
@@ -118,7 +118,7 @@ pub(in crate::node) async fn read_pin(node: &Node, request: ReadPinPart) -> Resu
         changes.map(|it| it.ok_or_else(|| unavailable("the changes are not known here"))).transpose()?;
     let read = async {
         if let Some(changes) = changes {
-            let (view, last) = (pinned.view(), after.clone().unwrap_or_default());
+            let (view, last) = (pinned.applied_view(), after.clone().unwrap_or_default());
             let failed = |reason| StoreError::Engine { verb: "read the changed cells", reason };
             let cells = spawn_blocking(move || changes.read(&view, &last, max_bytes)).await;
             let cells = cells.map_err(|error| failed(error.to_string()))?.map_err(|fatal| failed(fatal.0))?;
@@ -139,9 +139,9 @@ pub(in crate::node) async fn read_pin(node: &Node, request: ReadPinPart) -> Resu
 async fn inspect<T: Send + 'static>(
     node: &Node,
     Pinned { pin, group, index }: Pinned,
-    read: impl FnOnce(&ShardView, AnyShard) -> Result<T, Fatal> + Send + 'static,
+    read: impl FnOnce(&AppliedView, AnyShard) -> Result<T, Fatal> + Send + 'static,
 ) -> Result<T, Error> {
-    let view = pinned(node, group, pin, index).await?.view();
+    let view = pinned(node, group, pin, index).await?.applied_view();
     let shard = AnyShard::new(group, node.router.require_map()?.partitioner());
     let found =
         spawn_blocking(move || read(&view, shard)).await.map_err(unavailable)?.map_err(unavailable)?;
@@ -159,7 +159,7 @@ pub(in crate::node) async fn get_pinned(
     node: &Node,
     GetPinned(at, keys): GetPinned,
 ) -> Result<Vec<Bytes>, Error> {
-    let read = move |view: &ShardView, _| {
+    let read = move |view: &AppliedView, _| {
         let (mut values, mut bytes) = (Vec::new(), 0);
         for key in &keys {
             let value = view.get(key)?.unwrap_or_default();

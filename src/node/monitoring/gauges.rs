@@ -134,7 +134,8 @@ fn update_groups(node: &Node) {
         gauge!(name::SHARDS_SPLIT).set(split().count() as f64);
         gauge!(name::SHARDS_SPLITTING).set(split().filter(|shard| !shard.initialized).count() as f64);
     }
-    let logs = led_shards().filter_map(|shard| changes::usage(&shard.view().ok()?, shard.any_shard()).ok());
+    let logs =
+        led_shards().filter_map(|shard| changes::usage(&shard.applied_view().ok()?, shard.any_shard()).ok());
     let (bytes, tables) =
         logs.fold((0, 0), |(bytes, tables), log| (bytes + log.bytes, log.tables.max(tables)));
     gauge!(name::CHANGE_LOG_BYTES).set(bytes as f64);

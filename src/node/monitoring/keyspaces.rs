@@ -38,7 +38,7 @@ pub(in crate::node) fn measure(node: &Node) -> Vec<(GroupId, Status)> {
     for shard in ShardReplica::all(&node.host) {
         if shard.is_leader()
             && shard.cluster_version() >= ClusterVersion::ETCD
-            && let Ok(view) = shard.view()
+            && let Ok(view) = shard.applied_view()
             && let Ok(all) = etcd::statuses(&view, shard.any_shard())
         {
             led.extend(all.into_iter().map(|status| (shard.id(), status)));
@@ -91,7 +91,7 @@ pub(super) fn findings(node: &Node, led: &[(GroupId, Status)]) -> Vec<Finding> {
 fn needs_compaction(node: &Node, shard: GroupId, status: &Status) -> Option<Finding> {
     let (replica, Status { name, revision, size_bytes, quota_bytes, .. }) =
         (ShardReplica::get(&node.host, shard)?, status);
-    let ballast = upkeep::ballast(&replica.view().ok()?, replica.any_shard(), name).ok()??;
+    let ballast = upkeep::ballast(&replica.applied_view().ok()?, replica.any_shard(), name).ok()??;
     let detail = if ballast.history_bytes > size_bytes / 2 {
         let (history, quota) = (HumanBytes(ballast.history_bytes), HumanBytes(*quota_bytes));
         format!("the keyspace {name} is filling with history, which takes about {history} of its {quota}")

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use crate::runtime::deadline::{Deadline as _, HALF};
 use crate::{
     cluster::replica::{
-        CoordinatorReplica, ShardView,
+        AppliedView, CoordinatorReplica,
         recovery::{self, entry_id},
     },
     node::{identity, state::Node, worker::replicas::any_replica},
@@ -79,7 +79,7 @@ pub(in crate::node) async fn inspect(node: &Node) -> Result<WithOptions<Report>,
 fn describe(node: &Node, group: GroupId, state: ReplicaState, partitioner: AnyPartitioner) -> Replica {
     let (store, shard) = (node.host.store(), AnyShard::new(group, partitioner));
     let read = || -> anyhow::Result<Applied> {
-        let view = ShardView::of(&store.reader(group.0))?;
+        let view = AppliedView::of(&store.reader(group.0))?;
         let (key_range, version) = (shard::key_range(&view, shard)?, shard::last_version(&view, shard)?);
         Ok(Applied { key_range, version, time: shard::last_time(&view, shard)? })
     };

@@ -35,7 +35,7 @@ use crate::{
             rebuild::StateReport,
         },
         peer::Peer,
-        replica::ShardView,
+        replica::AppliedView,
         rpc::verify::{DescribeCopy, ReadCopy},
     },
     node::state::Node,
@@ -312,7 +312,7 @@ impl<'n> Evidence<'n> {
     fn own_key_range(&self, map: &IndexedMap, group: GroupId) -> Option<KeyRange> {
         let store = self.node.host.store();
         store.applied_index(group.0).filter(|_| group != GroupId::COORDINATOR)?;
-        let view = ShardView::of(&store.reader(group.0)).ok()?;
+        let view = AppliedView::of(&store.reader(group.0)).ok()?;
         shard::key_range(&view, AnyShard::new(group, map.partitioner())).ok()?
     }
 }

@@ -55,7 +55,7 @@ pub(in crate::node) async fn hash(node: &Node, request: HashReplica) -> Result<O
     let key_range = pin.key_range.unwrap_or(KeyRange::FULL);
     let rate = node.host.throttle.rate();
     let step_bytes = MAX_DIGEST_STEP_BYTES.min(rate / DIGEST_STEPS_PER_SECOND);
-    let step = spawn_blocking(move || digest::step(&pin.view(), group, key_range, from, step_bytes));
+    let step = spawn_blocking(move || digest::step(&pin.applied_view(), group, key_range, from, step_bytes));
     let step = match step.await.map_err(unavailable)? {
         Err(_) if node.host.store().is_corrupted() => return Ok(None),
         step => step.map_err(unavailable)?,

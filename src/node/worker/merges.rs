@@ -95,7 +95,7 @@ pub(in crate::node) async fn freeze(
     commit(&group, Proposal::Merge(MergeStep::Freeze(epoch)), deadline).await?;
     let contents = read(node, group.clone(), source.key_range, deadline).await?;
     // Records still expire in a frozen shard. The floor is read last, so that it covers all that are missing.
-    Ok((contents, births::floor(&group.view()?, group.any_shard()).map_err(unavailable)?))
+    Ok((contents, births::floor(&group.applied_view()?, group.any_shard()).map_err(unavailable)?))
 }
 
 /// Works as [`freeze`], for a target that knows nothing of births.
@@ -114,7 +114,7 @@ pub(in crate::node) async fn freeze_without_floor(
 /// cells, which the target does itself.
 pub(in crate::node) async fn inheritance(node: &Node, group: GroupId) -> Result<Inheritance, Error> {
     let group = replica(node, group)?;
-    let read = move || Inheritance::read(&group.view()?, group.any_shard()).map_err(unavailable);
+    let read = move || Inheritance::read(&group.applied_view()?, group.any_shard()).map_err(unavailable);
     spawn_blocking(read).await.map_err(unavailable)?
 }
 
@@ -133,7 +133,7 @@ async fn read(node: &Node, group: ShardReplica, arc: KeyRange, deadline: Instant
     let permit = node.host.scan_permit(deadline).await?;
     let contents = spawn_blocking(move || {
         let _permit = permit;
-        Contents::read(&group.view()?, shard, arc).map_err(unavailable)
+        Contents::read(&group.applied_view()?, shard, arc).map_err(unavailable)
     });
     let contents = contents.await.map_err(unavailable)??;
     if node.host.store().is_corrupted() {

@@ -38,7 +38,6 @@ fn is_at_rest(replica: &ShardReplica, key_range: KeyRange) -> Result<(), Fatal> 
         return Err(Fatal(format!("{locks:?}, {ranges:?} and the records of {records:?} are left")));
     }
     let (from, to) = preparation::own_entries(&view, replica.any_shard())?;
-    let entries = pairs(&view, &from, &to)?;
     let mut wanted = BTreeMap::new();
     for (key, value) in pairs(&view, &[], keys::DATA_END)? {
         let Ok(name) = keys::read_cell(&key) else { continue };
@@ -46,13 +45,10 @@ fn is_at_rest(replica: &ShardReplica, key_range: KeyRange) -> Result<(), Fatal> 
         if key_range.contains(name.position) && (etcd::keyspace_of(&key).is_none() || name.column == "M") {
             let header_bytes = value.len() - cell::read(&value)?.1.len();
             let entry = [&from, &keys::name_of_cell(shard.group, &key)?[from.len()..]].concat();
-            let (header, behind) = value.split_at(header_bytes);
-            // The entry of a large value also has its size, if it was written at cluster version 14.
-            let sized = [header, &(behind.len() as u64).to_be_bytes()].concat();
-            let is_sized = behind.len() >= 4 << 10 && entries.get(&entry) == Some(&sized);
-            wanted.insert(entry, if is_sized { sized } else { header.to_vec() });
+            wanted.insert(entry, value[..header_bytes].to_vec());
         }
     }
+    let entries = pairs(&view, &from, &to)?;
     match entries.keys().chain(wanted.keys()).find(|key| entries.get(*key) != wanted.get(*key)) {
         Some(key) => {
             let (name, entry, header) = (keys::read_name(key)?, entries.get(key), wanted.get(key));

@@ -63,5 +63,6 @@ fn led(node: &Node) -> Vec<ShardReplica> {
 }
 
 fn progress(group: &ShardReplica) -> Result<Progress, Error> {
-    names::progress(&group.view()?, group.any_shard()).map_err(|fatal| Error::Unavailable(fatal.to_string()))
+    names::progress(&group.applied_view()?, group.any_shard())
+        .map_err(|fatal| Error::Unavailable(fatal.to_string()))
 }

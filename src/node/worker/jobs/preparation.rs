@@ -97,7 +97,7 @@ fn goal(group: &ShardReplica) -> Result<Option<Position>, Error> {
 }
 
 fn state_and_goal(group: &ShardReplica) -> Result<(Preparation, Option<Position>), Error> {
-    let (view, shard, term) = (group.view()?, group.any_shard(), leader_term(group)?);
+    let (view, shard, term) = (group.applied_view()?, group.any_shard(), leader_term(group)?);
     let (state, _) = preparation::progress(&view, shard).map_err(unavailable)?;
     let mut wanted = group.wanted_split().lock();
     // A new leader goes on with the work of its predecessor.
@@ -117,7 +117,7 @@ fn leader_term(group: &ShardReplica) -> Result<u64, Error> {
 pub(in crate::node) async fn ask(node: &Node, group: GroupId, at: Position) -> Result<Option<u64>, Error> {
     let group = replica(node, group)?;
     let look = move || {
-        let (view, shard, term) = (group.view()?, group.any_shard(), leader_term(&group)?);
+        let (view, shard, term) = (group.applied_view()?, group.any_shard(), leader_term(&group)?);
         // The child's index is a copy of the parent's, so that one comes first.
         let own = names::progress(&view, shard).map_err(unavailable)?;
         if may_step(&group) && matches!(own.state, IndexState::Off | IndexState::Building) {

@@ -24,7 +24,7 @@ use tokio::{
 use super::failures::{Failures, JobId};
 use crate::{
     cluster::{
-        replica::{ShardReplica, ShardView},
+        replica::{AppliedView, ShardReplica},
         router::Router,
     },
     node::state::Node,
@@ -181,16 +181,16 @@ impl Led {
     }
 
     /// Returns whether a quick test of the state holds. An unreadable state has a finding of its own.
-    pub(super) fn finds(&self, test: impl FnOnce(&ShardView, AnyShard) -> Result<bool, Fatal>) -> bool {
-        self.group.view().is_ok_and(|view| test(&view, self.group.any_shard()) == Ok(true))
+    pub(super) fn finds(&self, test: impl FnOnce(&AppliedView, AnyShard) -> Result<bool, Fatal>) -> bool {
+        self.group.applied_view().is_ok_and(|view| test(&view, self.group.any_shard()) == Ok(true))
     }
 
     /// Reads the state on a blocking thread, without waiting behind the scans of clients.
     pub(super) async fn read<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&ShardView, AnyShard) -> Result<T, Fatal> + Send + 'static,
+        read: impl FnOnce(&AppliedView, AnyShard) -> Result<T, Fatal> + Send + 'static,
     ) -> Result<T, Error> {
-        let view = self.group.view()?;
+        let view = self.group.applied_view()?;
         let shard = self.group.any_shard();
         let read = spawn_blocking(move || read(&view, shard)).await;
         read.map_err(|error| Error::Unavailable(error.to_string()))?
