@@ -1,8 +1,8 @@
 //! The view of a shard's state that releases have given to programs.
 //!
 //! In those releases, an entry of the name index is its cell's header, and nothing else. From cluster version
-//! 14, the stored entry of a large value also has that value's size. A program would take the size for a value,
-//! or the index for damaged, so this view leaves the size out.
+//! 14, the stored entry of a large value also has that value's size. A program would take the size for a
+//! value, or the index for damaged, so this view leaves the size out.
 
 use std::ops::{ControlFlow, Deref};
 
