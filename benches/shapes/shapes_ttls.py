@@ -60,6 +60,8 @@ def conditional_puts(store: Node, keys: list[str]) -> Iterator[tuple[str, float]
 
 def move(binary: Path) -> Iterator[tuple[str, float]]:
     with node(binary, 'shards = 1\nreplication = 1\nping_interval = "500ms"') as store:
+        # On a slow machine, the heartbeats alone would pass for the removal.
+        quiet_share = 0.02 + store.rest()
         store.load(put(f"login/{number}", 20, ttl=f"{86_400 + 2 * number}s") for number in range(200_000))
         store.rest()
 
@@ -74,7 +76,7 @@ def move(binary: Path) -> Iterator[tuple[str, float]]:
             while time.monotonic() < min(busy + 20, moved + 480):
                 before = store.cpu_seconds()
                 time.sleep(2)
-                busy = time.monotonic() if store.cpu_seconds() - before > 0.04 else busy
+                busy = time.monotonic() if store.cpu_seconds() - before > 2 * quiet_share else busy
             yield "removing a moved half of 200,000 keys with spread TTLs, s", busy - moved
 
 
