@@ -25,6 +25,8 @@ pub struct Transactions {
     pub(super) finished: Mutex<Vec<TxnId>>,
     /// The locks that were released, each with the lease that is yet to forget it.
     pub(super) dismissals: Mutex<BTreeSet<(String, String)>>,
+    /// The locks for which leases probably wait, each with its lease.
+    pub(super) waiters: Mutex<BTreeSet<(String, String)>>,
     /// The shards that have lately left a question about leases unanswered, and until when they are spared
     /// more.
     pub(super) silent: Mutex<BTreeMap<GroupId, Instant>>,
@@ -38,6 +40,7 @@ impl Transactions {
             last_stamp: AtomicU64::new(0),
             finished: Mutex::default(),
             dismissals: Mutex::default(),
+            waiters: Mutex::default(),
             silent: Mutex::default(),
         }
     }

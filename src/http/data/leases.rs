@@ -9,7 +9,7 @@ use hyper::{
 };
 use quoring_api::{
     bodies::leases::{LeasePage, LeasedCell, NewLease, ShownLease},
-    command::{Action, Command, Condition, IdempotencyKey, Reply, RowOp, Write},
+    command::{Action, Command, Condition, IdempotencyKey, Reply, RowOp, Write, WriteResult},
     error::{Error, Outcome},
     format::ClusterVersion,
     lease::{LEASE_TABLE, LOCKS_TABLE, MAX_LEASE_MEMBERS, MAX_LEASE_TTL_MS, MIN_LEASE_TTL_MS, Member},
@@ -272,21 +272,35 @@ pub(super) async fn claim(
     row: &str,
     key: Option<IdempotencyKey>,
 ) -> Result<Option<IdempotencyKey>, Problem> {
-    let Some(key) = key else { return Ok(None) };
+    Ok(claim_by(call, row, key, None).await?.0)
+}
+
+/// Works as [`claim`], with a read that has a condition. It also returns whether that condition has failed
+/// for the first request with the key.
+pub(super) async fn claim_by(
+    call: &Call,
+    row: &str,
+    key: Option<IdempotencyKey>,
+    read: Option<RowOp>,
+) -> Result<(Option<IdempotencyKey>, bool), Problem> {
+    let Some(key) = key else { return Ok((None, false)) };
     let of_transaction = Some(IdempotencyKey { key: !key.key, ..key });
     if is_random(call) {
-        return Ok(of_transaction);
+        return Ok((of_transaction, false));
     }
-    let read = RowOp {
+    let read = read.unwrap_or_else(|| RowOp {
         table: LEASE_TABLE.into(),
         action: Action::Get { column: String::new() },
         condition: Condition::Always,
-    };
+    });
     let command =
         Command { writes: vec![Write { row: row.to_owned(), ops: vec![read] }], idempotency_key: Some(key) };
     match call.backend().write_covered(command, call.deadline).await {
         Ok((Reply::KeyReused, _)) => Err(WriteError::KeyReused.into()),
-        Ok(_) => Ok(of_transaction),
+        Ok((Reply::Done(results), _)) => {
+            Ok((of_transaction, matches!(results[..], [WriteResult::Failed { .. }])))
+        }
+        Ok(_) => Ok((of_transaction, false)),
         Err(error) if error.outcome() == Outcome::Unknown && !is_forgotten(&error) => {
             Err(Error::Unavailable(error.to_string()).into())
         }

@@ -5,6 +5,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::StatusCode;
 use quoring_api::{
     bodies::leases::{ListedLock, Lock, LockAnswer, Locks},
+    command::IdempotencyKey,
     format::ClusterVersion,
     lease::{LOCKS_TABLE, LockState, MAX_LOCK_WAITERS},
     names::{NameRange, after_name, after_prefix},
@@ -14,12 +15,15 @@ use quoring_core::{
     shard::leases::layout::{HOLDER, LOCK_ROWS, lock_row},
 };
 
-use super::leases::{self, claim, ended, key};
+use super::leases::{self, claim_by, ended, key};
 use crate::{
     cluster::router::{
         Consistency,
         across::{MAX_PARALLEL_SHARDS, names, visible},
-        leases::locks::{self, Contender, Leaver, Standing},
+        leases::{
+            locks::{self, Contender, Leaver, Standing},
+            polls,
+        },
     },
     http::{
         error::{Kind, Problem},
@@ -59,21 +63,7 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
         // A refusal for lack of room must come before the lease has a place.
         wait.enter(&mut call)?;
     }
-    let key = claim(&call, &lock_row(name), key).await?;
-    let (mut standing, is_repeat) =
-        locks::contend_or_repeat(call.backend(), &contender, key, call.deadline).await?;
-    // The remembered answer may be a token that the lease has lost since.
-    if is_repeat && matches!(standing, Standing::Holds(_)) {
-        let read = locks::standing(call.backend(), name, lease, call.deadline).await;
-        standing = read.map_err(|error| keeps_place(error.into()))?;
-        if standing == Standing::Outside {
-            let kind = if *may_wait { Kind::Refused } else { Kind::Locked };
-            return Err(Problem::new(
-                kind,
-                "the lease has lost the lock that this Idempotency-Key has taken",
-            ));
-        }
-    }
+    let mut standing = ask(&call, &contender, key).await?;
     if let Some(mut wait) = wait {
         let mut turn = locks::turn(call.watching(), name, lease);
         while matches!(standing, Standing::Waits(_)) && !wait.is_over() {
@@ -83,6 +73,7 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
             };
             standing = read.await.map_err(keeps_place)?;
         }
+        polls::note_answer(call.backend(), &contender, standing);
     }
     match standing {
         Standing::Holds(token) => {
@@ -105,6 +96,41 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
             Err(Problem::new(Kind::Busy, format!("the queue of a lock has {MAX_LOCK_WAITERS} places")))
         }
         Standing::LeaseFull => Err(leases::full()),
+    }
+}
+
+/// Returns where a lease stands when its request arrives. A lease without a place contends for the lock.
+async fn ask(call: &Call, contender: &Contender, key: Option<IdempotencyKey>) -> Result<Standing, Problem> {
+    let (Contender { name, lease, may_wait, .. }, shards) = (contender, call.backend());
+    // A gateway of 0.4.0 would ignore the failed condition, and run the transaction for a copy of a poll.
+    let may_poll = *may_wait && call.require_version(ClusterVersion::LOCK_POLLS).is_ok();
+    let read = may_poll.then(|| polls::without_place(lease));
+    let (key, has_had_place) = claim_by(call, &lock_row(name), key, read).await?;
+    if has_had_place {
+        return polls::poll(shards, contender, call.deadline)
+            .await
+            .map_err(|error| keeps_place(error.into()));
+    }
+    if *may_wait
+        && key.is_none()
+        && let Some(standing) = polls::poll_on_hint(shards, contender, call.deadline).await?
+    {
+        return Ok(standing);
+    }
+    let (standing, is_repeat) = locks::contend_or_repeat(shards, contender, key, call.deadline).await?;
+    if !is_repeat || !matches!(standing, Standing::Holds(_)) {
+        return Ok(standing);
+    }
+    // The remembered answer may be a token that the lease has lost since.
+    match locks::standing(shards, name, lease, call.deadline)
+        .await
+        .map_err(|error| keeps_place(error.into()))?
+    {
+        Standing::Outside => {
+            let kind = if *may_wait { Kind::Refused } else { Kind::Locked };
+            Err(Problem::new(kind, "the lease has lost the lock that this Idempotency-Key has taken"))
+        }
+        standing => Ok(standing),
     }
 }
 

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use crate::harness::{
-    Call, Cluster, HEAL, Http, begin_wait, eventually, granted, names, new_lease, pages, run_out, token_of,
-    until_gone,
+    Call, Cluster, HEAL, Http, Spec, begin_wait, eventually, granted, names, new_lease, pages, run_out,
+    token_of, until_gone,
 };
 
 /// A lock, as one node offers it.
@@ -133,6 +133,48 @@ async fn the_queue_is_served_in_the_order_of_arrival() {
         assert_eq!(shown, json!({"token": token, "value": text, "waiting": queue.len() - 1 - index}));
         lock.fenced(lease, token).await.is(200);
     }
+}
+
+/// The transactions of distant waiters would keep the lock's row from its holder.
+#[tokio::test]
+async fn a_waiter_that_asks_again_runs_no_transaction() {
+    let cluster = Cluster::start("lock-polls", Spec { nodes: 1, shards: 2, ..Spec::both_roles() }).await;
+    let node = cluster.any();
+    let transactions = async || {
+        let metrics = node.get("/metrics").await.is(200).text();
+        let counts = metrics.lines().filter(|line| line.starts_with("quoring_transactions_total{"));
+        counts.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum::<u64>()
+    };
+    let lock = Lock { node, name: "job" };
+    let [ann, bob, cat] = leases(node).await;
+    token_of(lock.take(&ann, "").await);
+    assert_eq!(lock.join(&bob, "").await, 1);
+    assert_eq!(lock.join(&cat, "").await, 2);
+    let poll = |lease, key| lock.take(lease, "").query("wait=0s").header("idempotency-key", key);
+    let before = transactions().await;
+    assert!(before >= 3, "{before}");
+    for key in ["first", "second"] {
+        assert_eq!(lock.join(&bob, "").await, 1);
+        assert_eq!(poll(&bob, key).await.is(202).json(), json!({"ahead": 1}));
+    }
+    assert_eq!(transactions().await, before);
+
+    // A late copy of a poll learns of the grant, and never takes the lock again.
+    lock.release(&format!("lease={ann}")).await.says("OK");
+    let token = token_of(poll(&bob, "first").await);
+    assert_eq!(token_of(lock.take(&bob, "").query("wait=0s").await), token);
+    lock.release(&format!("lease={bob}")).await.says("OK");
+    poll(&bob, "second").await.problem(409);
+    assert_eq!(lock.get().await.is(200).json()["waiting"], 0);
+
+    // A lease that has left the queue joins it again, although its node has a hint.
+    assert_eq!(lock.join(&bob, "").await, 1);
+    lock.release(&format!("lease={bob}")).await.says("OK");
+    assert_eq!(lock.join(&bob, "").await, 1);
+    assert_eq!(lock.get().await.is(200).json()["waiting"], 1);
+    run_out(node, &bob).await;
+    poll(&bob, "third").await.problem(410);
+    lock.take(&bob, "").query("wait=0s").await.problem(410);
 }
 
 /// etcd told a waiter that it had the lock although its lease had ended meanwhile (etcd-io/etcd#11456).

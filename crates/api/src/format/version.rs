@@ -83,6 +83,9 @@ impl ClusterVersion {
     /// A read of a cell can leave out a large value.
     #[doc(hidden)]
     pub const PEEKS: Self = Self(14);
+    /// The claim of an idempotency key records that its lease already waits for the lock.
+    #[doc(hidden)]
+    pub const LOCK_POLLS: Self = Self(14);
 }
 
 /// The versions that this binary supports.

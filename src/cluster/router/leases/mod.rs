@@ -7,6 +7,7 @@ mod lifetime;
 pub mod locks;
 pub(crate) mod members;
 mod ops;
+pub(crate) mod polls;
 mod reap;
 mod revocation;
 mod survey;
