@@ -272,22 +272,27 @@ pub(super) async fn claim(
     row: &str,
     key: Option<IdempotencyKey>,
 ) -> Result<Option<IdempotencyKey>, Problem> {
-    Ok(claim_by(call, row, key, None).await?.0)
+    let Some(key) = key else { return Ok(None) };
+    let of_transaction = of_transaction(&key);
+    if !is_random(call) {
+        claim_by(call, row, key, None).await?;
+    }
+    Ok(Some(of_transaction))
 }
 
-/// Works as [`claim`], with a read that has a condition. It also returns whether that condition has failed
-/// for the first request with the key.
+/// Returns the key for the transaction of a request, which differs from that of its claim.
+pub(super) fn of_transaction(key: &IdempotencyKey) -> IdempotencyKey {
+    IdempotencyKey { key: !key.key, ..*key }
+}
+
+/// Claims any key, by a read that may have a condition. Returns whether that condition has failed for the
+/// first request with the key.
 pub(super) async fn claim_by(
     call: &Call,
     row: &str,
-    key: Option<IdempotencyKey>,
+    key: IdempotencyKey,
     read: Option<RowOp>,
-) -> Result<(Option<IdempotencyKey>, bool), Problem> {
-    let Some(key) = key else { return Ok((None, false)) };
-    let of_transaction = Some(IdempotencyKey { key: !key.key, ..key });
-    if is_random(call) {
-        return Ok((of_transaction, false));
-    }
+) -> Result<bool, Problem> {
     let read = read.unwrap_or_else(|| RowOp {
         table: LEASE_TABLE.into(),
         action: Action::Get { column: String::new() },
@@ -297,10 +302,8 @@ pub(super) async fn claim_by(
         Command { writes: vec![Write { row: row.to_owned(), ops: vec![read] }], idempotency_key: Some(key) };
     match call.backend().write_covered(command, call.deadline).await {
         Ok((Reply::KeyReused, _)) => Err(WriteError::KeyReused.into()),
-        Ok((Reply::Done(results), _)) => {
-            Ok((of_transaction, matches!(results[..], [WriteResult::Failed { .. }])))
-        }
-        Ok(_) => Ok((of_transaction, false)),
+        Ok((Reply::Done(results), _)) => Ok(matches!(results[..], [WriteResult::Failed { .. }])),
+        Ok(_) => Ok(false),
         Err(error) if error.outcome() == Outcome::Unknown && !is_forgotten(&error) => {
             Err(Error::Unavailable(error.to_string()).into())
         }

@@ -15,7 +15,7 @@ use quoring_core::{
     shard::leases::layout::{HOLDER, LOCK_ROWS, lock_row},
 };
 
-use super::leases::{self, claim_by, ended, key};
+use super::leases::{self, claim, claim_by, ended, key, of_transaction};
 use crate::{
     cluster::router::{
         Consistency,
@@ -102,15 +102,20 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
 /// Returns where a lease stands when its request arrives. A lease without a place contends for the lock.
 async fn ask(call: &Call, contender: &Contender, key: Option<IdempotencyKey>) -> Result<Standing, Problem> {
     let (Contender { name, lease, may_wait, .. }, shards) = (contender, call.backend());
-    // A gateway of 0.4.0 would ignore the failed condition, and run the transaction for a copy of a poll.
-    let may_poll = *may_wait && call.require_version(ClusterVersion::LOCK_POLLS).is_ok();
-    let read = may_poll.then(|| polls::without_place(lease));
-    let (key, has_had_place) = claim_by(call, &lock_row(name), key, read).await?;
-    if has_had_place {
-        return polls::poll(shards, contender, call.deadline)
-            .await
-            .map_err(|error| keeps_place(error.into()));
-    }
+    let key = match key {
+        // A random key needs the claim too, because another copy of the request may have been a poll.
+        Some(key) if *may_wait => {
+            let of_transaction = of_transaction(&key);
+            // A gateway of 0.4.0 would ignore the failed condition, and run the transaction for a copy.
+            let may_poll = call.require_version(ClusterVersion::LOCK_POLLS).is_ok();
+            if claim_by(call, &lock_row(name), key, may_poll.then(|| polls::without_place(lease))).await? {
+                let polled = polls::poll(shards, contender, call.deadline).await;
+                return polled.map_err(|error| keeps_place(error.into()));
+            }
+            Some(of_transaction)
+        }
+        key => claim(call, &lock_row(name), key).await?,
+    };
     if *may_wait
         && key.is_none()
         && let Some(standing) = polls::poll_on_hint(shards, contender, call.deadline).await?

@@ -157,6 +157,7 @@ async fn a_waiter_that_asks_again_runs_no_transaction() {
         assert_eq!(lock.join(&bob, "").await, 1);
         assert_eq!(poll(&bob, key).await.is(202).json(), json!({"ahead": 1}));
     }
+    poll(&bob, "random").header("prefer", "random-key").await.is(202);
     assert_eq!(transactions().await, before);
 
     // A late copy of a poll learns of the grant, and never takes the lock again.
@@ -164,7 +165,10 @@ async fn a_waiter_that_asks_again_runs_no_transaction() {
     let token = token_of(poll(&bob, "first").await);
     assert_eq!(token_of(lock.take(&bob, "").query("wait=0s").await), token);
     lock.release(&format!("lease={bob}")).await.says("OK");
-    poll(&bob, "second").await.problem(409);
+    for key in ["second", "random"] {
+        poll(&bob, key).await.problem(409);
+        poll(&bob, key).header("prefer", "random-key").await.problem(409);
+    }
     assert_eq!(lock.get().await.is(200).json()["waiting"], 0);
 
     // A lease that has left the queue joins it again, although its node has a hint.

@@ -1,15 +1,14 @@
 //! Answers a waiter that asks for its lock again, without a transaction.
 //!
 //! A transaction over two shards keeps the lock's row locked for some round trips. If a hundred distant
-//! waiters ran one every few seconds, the row would never be free for the holder's guarded writes and release.
+//! waiters ran one every few seconds, the row would never be free for the holder's writes and release.
 //!
 //! The request of a lease that has a place changes nothing, so linearizable reads can answer it. But its
 //! idempotency key must still keep a late copy from joining the queue. For example, Bob polls with key `k`,
 //! gets the lock, and releases it. If a copy of that poll then ran the transaction, Bob would hold the lock
 //! without knowing. The claim of a key therefore has the condition of [`without_place`]. The shard remembers
-//! that this condition has failed for `k`, so every copy is a poll too. A random key has no claim, and runs the
-//! transaction. A request without a key has no such promise, and a hint of its node decides what it tries
-//! first.
+//! that this condition has failed for `k`, so every copy is a poll too. A request without a key has no such
+//! promise, and a hint of its node decides what it tries first.
 
 use futures_util::future::try_join;
 use quoring_api::{
@@ -27,7 +26,7 @@ use super::{
 };
 use crate::cluster::router::across::{Shards, txn::Participants};
 
-/// The most hints that a node keeps. At this bound it drops them all, which costs each waiter one transaction.
+/// The most hints that a node keeps. It then drops them all, which costs each waiter one transaction.
 const MAX_HINTS: usize = 16_384;
 
 /// Returns a read of a lock's row that fails if the lease has a place in the queue.
