@@ -233,6 +233,7 @@ async fn reads_keep_their_conditions() {
         let unchanged = read("If-None-Match", "W/\"1\", \"7\"").await;
         assert_eq!((unchanged.status, unchanged.header("etag")), (304, Some("\"1\"")));
         assert!(unchanged.body.is_empty());
+        assert_eq!(unchanged.header("content-length"), None, "{method}");
         assert_eq!(read("If-None-Match", "*").await.status, 304);
         assert_eq!(read("If-None-Match", "\"2\"").await.status, 200);
         assert_eq!(read("If-Match", "\"1\"").await.status, 200);
