@@ -9,8 +9,7 @@ use hyper::{
 };
 use quoring_api::{
     bodies::leases::{LeasePage, LeasedCell, NewLease, ShownLease},
-    command::{Action, Command, Condition, IdempotencyKey, Reply, RowOp, Write, WriteResult},
-    error::{Error, Outcome},
+    command::IdempotencyKey,
     format::ClusterVersion,
     lease::{LEASE_TABLE, LOCKS_TABLE, MAX_LEASE_MEMBERS, MAX_LEASE_TTL_MS, MIN_LEASE_TTL_MS, Member},
     names::{NameItem, NameRange, after_name},
@@ -23,16 +22,11 @@ use tokio::time::Instant;
 
 use super::claims::is_random;
 use crate::{
-    cluster::error_text::is_forgotten,
     cluster::router::{
         Consistency,
-        across::{
-            Shards as _,
-            batch::WriteError,
-            names::{self, NameSelection},
-        },
+        across::names::{self, NameSelection},
         leases::{
-            self, LeaseId, Revoked,
+            self, LeaseId, Revoked, claims,
             members::{self, MAX_MEMBERS_PAGE},
         },
     },
@@ -273,42 +267,10 @@ pub(super) async fn claim(
     key: Option<IdempotencyKey>,
 ) -> Result<Option<IdempotencyKey>, Problem> {
     let Some(key) = key else { return Ok(None) };
-    let of_transaction = of_transaction(&key);
     if !is_random(call) {
-        claim_by(call, row, key, None).await?;
+        claims::claim(call.backend(), (row, None), &key, call.deadline).await?;
     }
-    Ok(Some(of_transaction))
-}
-
-/// Returns the key for the transaction of a request, which differs from that of its claim.
-pub(super) fn of_transaction(key: &IdempotencyKey) -> IdempotencyKey {
-    IdempotencyKey { key: !key.key, ..*key }
-}
-
-/// Claims any key, by a read that may have a condition. Returns whether that condition has failed for the
-/// first request with the key.
-pub(super) async fn claim_by(
-    call: &Call,
-    row: &str,
-    key: IdempotencyKey,
-    read: Option<RowOp>,
-) -> Result<bool, Problem> {
-    let read = read.unwrap_or_else(|| RowOp {
-        table: LEASE_TABLE.into(),
-        action: Action::Get { column: String::new() },
-        condition: Condition::Always,
-    });
-    let command =
-        Command { writes: vec![Write { row: row.to_owned(), ops: vec![read] }], idempotency_key: Some(key) };
-    match call.backend().write_covered(command, call.deadline).await {
-        Ok((Reply::KeyReused, _)) => Err(WriteError::KeyReused.into()),
-        Ok((Reply::Done(results), _)) => Ok(matches!(results[..], [WriteResult::Failed { .. }])),
-        Ok(_) => Ok(false),
-        Err(error) if error.outcome() == Outcome::Unknown && !is_forgotten(&error) => {
-            Err(Error::Unavailable(error.to_string()).into())
-        }
-        Err(error) => Err(error.into()),
-    }
+    Ok(Some(claims::of_transaction(&key)))
 }
 
 /// Returns the problem of a lease that cannot be used, with the status of this kind.

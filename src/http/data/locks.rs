@@ -15,7 +15,7 @@ use quoring_core::{
     shard::leases::layout::{HOLDER, LOCK_ROWS, lock_row},
 };
 
-use super::leases::{self, claim, claim_by, ended, key, of_transaction};
+use super::leases::{self, claim, ended, key};
 use crate::{
     cluster::router::{
         Consistency,
@@ -105,13 +105,10 @@ async fn ask(call: &Call, contender: &Contender, key: Option<IdempotencyKey>) ->
     let key = match key {
         // A random key needs the claim too, because another copy of the request may have been a poll.
         Some(key) if *may_wait => {
-            let of_transaction = of_transaction(&key);
-            // A gateway of 0.4.0 would ignore the failed condition, and run the transaction for a copy.
-            let may_poll = call.require_version(ClusterVersion::LOCK_POLLS).is_ok();
-            if claim_by(call, &lock_row(name), key, may_poll.then(|| polls::without_place(lease))).await? {
+            let Some(of_transaction) = polls::claim(shards, contender, key, call.deadline).await? else {
                 let polled = polls::poll(shards, contender, call.deadline).await;
                 return polled.map_err(|error| keeps_place(error.into()));
-            }
+            };
             Some(of_transaction)
         }
         key => claim(call, &lock_row(name), key).await?,

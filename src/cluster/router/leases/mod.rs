@@ -2,12 +2,14 @@
 //!
 //! Not here: who may use a lease, and the search for leases that have ended (`node::worker::leases`).
 
+pub(crate) mod claims;
 mod id;
 mod lifetime;
 pub mod locks;
 pub(crate) mod members;
 mod ops;
-pub(crate) mod polls;
+#[doc(hidden)]
+pub mod polls;
 mod reap;
 mod revocation;
 mod survey;

@@ -1,4 +1,4 @@
-//! Answers a waiter that asks for its lock again, without a transaction.
+//! Answers a waiter that asks for its lock again, without a transaction. It is not for programs.
 //!
 //! A transaction over two shards keeps the lock's row locked for some round trips. If a hundred distant
 //! waiters ran one every few seconds, the row would never be free for the holder's writes and release.
@@ -6,36 +6,48 @@
 //! The request of a lease that has a place changes nothing, so linearizable reads can answer it. But its
 //! idempotency key must still keep a late copy from joining the queue. For example, Bob polls with key `k`,
 //! gets the lock, and releases it. If a copy of that poll then ran the transaction, Bob would hold the lock
-//! without knowing. The claim of a key therefore has the condition of [`without_place`]. The shard remembers
-//! that this condition has failed for `k`, so every copy is a poll too. A request without a key has no such
-//! promise, and a hint of its node decides what it tries first.
+//! without knowing. The claim of a key therefore has the condition that the lease has no place. The shard
+//! remembers that this condition has failed for `k`, so every copy is a poll too. A request without a key has
+//! no such promise, and a hint of its node decides what it tries first. `tests/models/polls.rs` is the model.
 
 use futures_util::future::try_join;
 use quoring_api::{
-    command::{Action, Condition, RowOp},
+    command::{Action, Condition, IdempotencyKey},
     error::Error,
+    format::ClusterVersion,
 };
 use quoring_core::shard::leases::layout;
 use tokio::time::Instant;
 
 use super::{
-    id::LeaseId,
+    claims,
     lifetime::remaining,
     locks::{Contender, Standing, standing},
     ops::op,
 };
-use crate::cluster::router::across::{Shards, txn::Participants};
+use crate::cluster::router::across::{Shards, batch::WriteError, txn::Participants};
 
 /// The most hints that a node keeps. It then drops them all, which costs each waiter one transaction.
 const MAX_HINTS: usize = 16_384;
 
-/// Returns a read of a lock's row that fails if the lease has a place in the queue.
-pub(crate) fn without_place(lease: &LeaseId) -> RowOp {
-    op(Action::Get { column: layout::waiter(lease.as_str()) }, Condition::Absent)
+/// Claims the key of a request that may wait. Returns the key for its transaction, or `None` if the request
+/// is a [`poll`].
+pub async fn claim(
+    shards: &impl Shards,
+    Contender { name, lease, .. }: &Contender,
+    key: IdempotencyKey,
+    deadline: Instant,
+) -> Result<Option<IdempotencyKey>, WriteError> {
+    // A gateway of 0.4.0 would ignore the failed condition, and run the transaction for a copy.
+    let may_poll = shards.require_map().is_ok_and(|map| map.settings.version >= ClusterVersion::LOCK_POLLS);
+    let without_place =
+        may_poll.then(|| op(Action::Get { column: layout::waiter(lease.as_str()) }, Condition::Absent));
+    let is_poll = claims::claim(shards, (&layout::lock_row(name), without_place), &key, deadline).await?;
+    Ok((!is_poll).then(|| claims::of_transaction(&key)))
 }
 
 /// Returns where a lease stands that has had a place. One that has ended may not have lost that place yet.
-pub(crate) async fn poll(
+pub async fn poll(
     shards: &impl Shards,
     Contender { name, lease, .. }: &Contender,
     deadline: Instant,
@@ -50,7 +62,7 @@ fn hint(Contender { name, lease, .. }: &Contender) -> (String, String) {
 }
 
 /// Keeps a hint for as long as this node's last answer to a lease has said that the lease waits.
-pub(crate) fn note_answer(shards: &impl Participants, contender: &Contender, answer: Standing) {
+pub fn note_answer(shards: &impl Participants, contender: &Contender, answer: Standing) {
     let mut hints = shards.transactions().waiters.lock();
     if !matches!(answer, Standing::Waits(_)) {
         hints.remove(&hint(contender));
@@ -64,7 +76,7 @@ pub(crate) fn note_answer(shards: &impl Participants, contender: &Contender, ans
 
 /// Polls if this node has a hint. Returns `None` if the lease needs the transaction. A first request has no
 /// hint, so a free lock costs no further round trip.
-pub(crate) async fn poll_on_hint(
+pub async fn poll_on_hint(
     shards: &impl Participants,
     contender: &Contender,
     deadline: Instant,
