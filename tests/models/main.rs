@@ -13,6 +13,7 @@ mod elections;
 mod explore;
 mod keyspaces;
 mod membership;
+mod polls;
 mod prepared_split;
 mod ranges;
 mod split;

@@ -1,5 +1,5 @@
 //! Jepsen's test of locks: clients take one lock, read a value, may pause beyond their lease, and write the
-//! next value in a transaction that the lock fences.
+//! next value in a transaction that the lock fences. A late copy of a request may follow the release.
 
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use quoring::{
         leases::{
             LeaseId, fence,
             locks::{self, Contender, Leaver, Standing},
+            polls,
         },
     },
     tools::check::{
@@ -17,7 +18,7 @@ use quoring::{
     },
 };
 use quoring_api::{
-    command::QueryResult,
+    command::{IdempotencyKey, QueryResult},
     error::{Error, Outcome},
 };
 use rand::{RngExt as _, rngs::StdRng};
@@ -50,13 +51,17 @@ const UPDATES: u64 = 1_000_000;
 pub(super) struct Holder {
     number: u64,
     rng: StdRng,
+    /// The key of the request that got the lock. It is kept only if every request of the turn was answered,
+    /// because any other request may rightly still join the queue.
+    repeatable: Option<IdempotencyKey>,
     pub(super) grants: Vec<Grant>,
     pub(super) updates: Vec<Update>,
 }
 
 impl Holder {
     pub(super) fn new(seed: u64, number: u64) -> Self {
-        Self { number, rng: crate::rng(seed, "holder", number), grants: Vec::new(), updates: Vec::new() }
+        let rng = crate::rng(seed, "holder", number);
+        Self { number, rng, repeatable: None, grants: Vec::new(), updates: Vec::new() }
     }
 
     /// Contends until the run ends, about once in `beat_ms`. All clients begin at the same beat, and so meet.
@@ -78,25 +83,33 @@ impl Holder {
         }
         self.update(caller, &lease, token, read).await?;
         match self.rng.random_range(0..8) {
-            _ if caller.is_ending.get() => leases::revoke(caller, &lease).await,
-            0 => Ok(()),
-            1 | 2 => leases::revoke(caller, &lease).await,
-            3 | 4 => release(caller, Leaver::Token(token)).await,
-            _ => release(caller, Leaver::Lease(lease)).await,
+            _ if caller.is_ending.get() => return leases::revoke(caller, &lease).await,
+            0 => return Ok(()),
+            1 | 2 => return leases::revoke(caller, &lease).await,
+            3 | 4 => release(caller, Leaver::Token(token)).await?,
+            _ => release(caller, Leaver::Lease(lease.clone())).await?,
+        }
+        match self.repeatable.take() {
+            Some(key) => send_late_copy(caller, lease, key).await,
+            None => Ok(()),
         }
     }
 
     async fn acquire(&mut self, caller: &Caller, lease: &LeaseId, is_last: bool) -> Result<u64, Error> {
-        let called = caller.called();
+        let (called, mut are_answered) = (caller.called(), true);
         for _ in 0..WAITS {
-            let contender =
-                Contender { name: LOCK.into(), lease: lease.clone(), text: String::new(), may_wait: true };
-            match caller.call(|router, deadline| contend(router, contender, deadline)).await {
+            let key = self.rng.random_bool(0.75).then(|| self.rng.random());
+            let (contender, key) =
+                (contender(lease), key.map(|key| IdempotencyKey { key, fingerprint: key }));
+            let sent = key.clone();
+            match caller.call(|router, deadline| contend(router, contender, sent, deadline)).await {
                 Ok(Standing::Holds(token)) => {
+                    self.repeatable = key.filter(|_| are_answered);
                     self.grants.push(Grant { token, called, returned: caller.returned() });
                     return Ok(token);
                 }
-                Ok(Standing::Waits(_)) | Err(_) => {}
+                Ok(Standing::Waits(_)) => {}
+                Err(_) => are_answered = false,
                 Ok(Standing::Ended) => break,
                 Ok(other) => caller.judge(&Error::Invalid(format!("a contender stands as {other:?}"))),
             }
@@ -139,9 +152,50 @@ pub(super) async fn read(caller: &Caller) -> Result<u64, Error> {
     }
 }
 
-/// Joins the queue and waits for a while, as a request with `wait` does.
-async fn contend(router: Router, contender: Contender, deadline: Instant) -> Result<Standing, Error> {
-    let mut standing = locks::contend(&router, &contender, None, deadline).await.map_err(failure)?;
+fn contender(lease: &LeaseId) -> Contender {
+    Contender { name: LOCK.into(), lease: lease.clone(), text: String::new(), may_wait: true }
+}
+
+/// Polls, or else joins the queue.
+async fn ask(
+    router: &Router,
+    contender: &Contender,
+    key: Option<IdempotencyKey>,
+    deadline: Instant,
+) -> Result<Standing, Error> {
+    let key = match key {
+        Some(key) => match polls::claim(router, contender, key, deadline).await.map_err(failure)? {
+            None => return polls::poll(router, contender, deadline).await,
+            of_transaction => of_transaction,
+        },
+        None => match polls::poll_on_hint(router, contender, deadline).await? {
+            Some(standing) => return Ok(standing),
+            None => None,
+        },
+    };
+    locks::contend(router, contender, key, deadline).await.map_err(failure)
+}
+
+/// Repeats a request after the release. Fails the run if the lease gets a place again.
+async fn send_late_copy(caller: &Caller, lease: LeaseId, key: IdempotencyKey) -> Result<(), Error> {
+    let checked = caller.call(move |router, deadline| async move {
+        ask(&router, &contender(&lease), Some(key), deadline).await?;
+        match locks::standing(&router, LOCK, &lease, deadline).await? {
+            Standing::Outside | Standing::Ended => Ok(()),
+            other => Err(Error::Invalid(format!("a late copy has joined the queue: {other:?}"))),
+        }
+    });
+    checked.await
+}
+
+/// Asks for the lock and waits for a while, as a request with `wait` does.
+async fn contend(
+    router: Router,
+    contender: Contender,
+    key: Option<IdempotencyKey>,
+    deadline: Instant,
+) -> Result<Standing, Error> {
+    let mut standing = ask(&router, &contender, key, deadline).await?;
     let mut turn = locks::turn(router.clone(), LOCK, &contender.lease);
     while matches!(standing, Standing::Waits(_))
         && let Ok(changed) = timeout(WAIT, turn.changed()).await
@@ -149,6 +203,7 @@ async fn contend(router: Router, contender: Contender, deadline: Instant) -> Res
         changed?;
         standing = locks::standing(&router, LOCK, &contender.lease, deadline).await?;
     }
+    polls::note_answer(&router, &contender, standing);
     Ok(standing)
 }
 
