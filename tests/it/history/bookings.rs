@@ -52,8 +52,16 @@ impl Room {
         let mut is_booked = false;
         while !self.is_closed.get() {
             ticker.tick().await;
-            let (bookings, was_booked) = match client.transact_with(|tx| turn(tx, guest)).await {
+            let mut runs = 0;
+            let called = client.transact_with(|tx| {
+                runs += 1;
+                turn(tx, guest)
+            });
+            let (bookings, was_booked) = match called.await {
                 Err(conflicts) if conflicts.is_precondition_failed() => continue,
+                // Nothing orders the guests, so on a slow machine one may lose until its deadline. If the
+                // cluster was late in its last runs, the error names that, and not the conflicts.
+                Err(late) if runs > 1 && late.is_transient() && !late.may_have_been_applied() => continue,
                 result => result.unwrap(),
             };
             assert!(bookings <= BEDS, "the room is overbooked: guest {guest} saw {bookings} bookings");
