@@ -249,10 +249,6 @@ pub(crate) struct UnreadBody(pub(crate) u64);
 /// Adds the length of a whole body, behind the headers that describe it. axum would add it behind those of
 /// the connection.
 pub(super) fn set_length(response: &mut Response) {
-    // A cache would take the length of a 304 for that of the value (RFC 9110, section 8.6).
-    if response.status() == StatusCode::NOT_MODIFIED {
-        return;
-    }
     let unread = response.extensions().get().map(|UnreadBody(bytes)| *bytes);
     if let Some(length) = unread.or_else(|| hyper::body::Body::size_hint(response.body()).exact()) {
         response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(length));

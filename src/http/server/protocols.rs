@@ -3,8 +3,14 @@
 
 use std::{net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
-use futures_util::{FutureExt as _, future::BoxFuture};
-use hyper::{Request, body::Incoming, header::HeaderValue, server::conn::http1, service::service_fn};
+use futures_util::{FutureExt as _, TryFutureExt as _, future::BoxFuture};
+use hyper::{
+    Request, StatusCode,
+    body::Incoming,
+    header::{CONTENT_LENGTH, HeaderValue},
+    server::conn::http1,
+    service::service_fn,
+};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
     io::{AsyncRead, AsyncWrite, Interest},
@@ -151,7 +157,13 @@ where
     let app = server.app.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(client.clone());
-        app.clone().call(request)
+        app.clone().call(request).map_ok(|mut response| {
+            // axum gives every answer to a `HEAD` a length. A cache would take that of a 304 for the value's.
+            if response.status() == StatusCode::NOT_MODIFIED {
+                response.headers_mut().remove(CONTENT_LENGTH);
+            }
+            response
+        })
     });
     let serving = http1::Builder::new()
         // A client may close its side after it has sent its request, and still wants the response.
