@@ -222,12 +222,20 @@ class PatroniOnEtcd(PatroniTest):
         return b"".join(base64.b64decode(it["value"]) for it in self.until(f"{key} is read", read).get("kvs", []))
 
     def cut_off(self, lonely, verdict="drop"):
-        """Stops all packets between a node and the others. Clients still reach it."""
+        """Stops all packets between a node and the others. Clients still reach it.
+
+        A set holds the ports of the cut connections, and ends with the table. The state of conntrack would outlast it.
+        A later cut would then part the other two nodes, and miss the connections that had gone on in between.
+        """
         pairs = [pair for pair in itertools.permutations(self.cluster.nodes, 2) if lonely in pair]
-        marks = "".join(f"meta skgid {one.group} tcp dport {other.port} ct mark set 1;" for one, other in pairs)
-        chain = f"chain out {{ type filter hook output priority 0; {marks} }}"
-        chain += f"\nchain in {{ type filter hook input priority 0; meta l4proto tcp ct mark 1 {verdict}; }}"
-        subprocess.run(["nft", "-f", "-"], input=f"table ip cut {{\n{chain}\n}}", text=True, check=True)
+        there, back = "tcp sport . tcp dport", "tcp dport . tcp sport"
+        adds = "".join(f"meta skgid {one.group} tcp dport {other.port} add @cut {{ {there} }};" for one, other in pairs)
+        table = f"""table ip cut {{
+            set cut {{ type inet_service . inet_service; flags dynamic; }}
+            chain out {{ type filter hook output priority 0; {adds} }}
+            chain in {{ type filter hook input priority 0; {there} @cut {verdict}; {back} @cut {verdict}; }}
+        }}"""
+        subprocess.run(["nft", "-f", "-"], input=table, text=True, check=True)
         self.until("the node is unhealthy", lambda: lonely.ask("GET", "/health")[0] == 503)
         self.until("the node sends gRPC clients away", lambda: self.refuses_grpc(lonely))
 
