@@ -19,6 +19,20 @@ PROLOGUE = """#!/bin/sh
 case "${0##*/} $*" in ${HANG:-never}) touch "$MOCKS/hangs"; while :; do sleep 0.1; done ;; esac
 """
 AWAIT_BOTH = 'until [ -e "$MOCKS/both" ]; do sleep 0.1; done'
+# Only by chance does ^C arrive before a subshell has dropped its script's traps. With this start-up file, a subshell
+# that begins with `set -e` takes the exit trap again, and then sends the signal.
+INHERIT_TRAP = """
+trap() { [ "$2" != EXIT ] || inherited=$1; builtin trap "$@"; }
+interrupt() {
+    builtin trap - DEBUG
+    builtin trap "$inherited" EXIT
+    builtin trap : INT
+    kill -INT 0
+    exit 130
+}
+set -o functrace
+builtin trap '[ "$BASH_COMMAND" != "set -e" ] || interrupt' DEBUG
+"""
 MOCKS = {
     "cargo": r"""
 case $* in
@@ -153,6 +167,16 @@ class Signals(Clone):
     def test_sigterm_ends_the_build(self):
         self.fill_cache()
         self.interrupt("test", "cargo?build*", os.kill, signal.SIGTERM)
+
+    def test_a_subshell_that_still_has_the_exit_trap_does_not_stop_itself(self):
+        self.fill_cache()
+        (self.dir / "startup").write_text(INHERIT_TRAP)
+        for command in "up", "test":
+            with self.subTest(command):
+                process = self.start(command, BASH_ENV=str(self.dir / "startup"))
+                self.assertIn(process.wait(20), (130, -signal.SIGINT), self.output())
+                self.until(lambda: not self.processes())
+        self.assertEqual(self.output().count("The run has FAILED"), 1, self.output())
 
 
 class Settings(Clone):
