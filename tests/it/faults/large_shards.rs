@@ -179,5 +179,10 @@ async fn a_restart_costs_what_was_missed_and_a_snapshot_follows_the_setting() {
     .await;
     cluster.change_settings(&json!({ "transfer_bytes_per_second": "1GiB" })).await;
     until_has(&cluster, away, "more259").await;
-    assert_eq!(snapshots(away).await, 1);
+    // The rows of a snapshot can be read before its flush, and the snapshot is counted after that flush.
+    eventually("exactly one snapshot is counted", HEAL, async || {
+        let installed = snapshots(away).await;
+        (installed == 1).then_some(()).ok_or(installed.to_string())
+    })
+    .await;
 }
