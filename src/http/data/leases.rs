@@ -261,13 +261,17 @@ pub(super) fn key(call: &Call, path: &[&str], parts: &[&[u8]]) -> Result<Option<
 /// home of that depends on the lease, so it would not notice that the key comes again with another lease, or
 /// none. A random key needs no claim, but gives the same key for the transaction: its repeat may lack
 /// `Prefer`.
+///
+/// A gateway of 0.4.0 knows a repeat only by its claim, so every key is claimed while such a gateway may run.
+/// For example, Ann gets a lock here without a claim, and loses it to Bob. If her retry then reached 0.4.0,
+/// that gateway would take the remembered grant for a new one, and tell her that she holds the lock.
 pub(super) async fn claim(
     call: &Call,
     row: &str,
     key: Option<IdempotencyKey>,
 ) -> Result<Option<IdempotencyKey>, Problem> {
     let Some(key) = key else { return Ok(None) };
-    if !is_random(call) {
+    if !is_random(call) || call.require_version(ClusterVersion::UNCLAIMED_KEYS).is_err() {
         claims::claim(call.backend(), (row, None), &key, call.deadline).await?;
     }
     Ok(Some(claims::of_transaction(&key)))

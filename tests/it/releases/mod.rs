@@ -9,6 +9,7 @@ mod keyspace;
 mod migration;
 mod recorded;
 mod remembered;
+mod retries;
 mod schedule;
 mod stored;
 mod surface;

@@ -86,6 +86,9 @@ impl ClusterVersion {
     /// The claim of an idempotency key records that its lease already waits for the lock.
     #[doc(hidden)]
     pub const LOCK_POLLS: Self = Self(14);
+    /// A request with a lease does not claim an idempotency key that is random.
+    #[doc(hidden)]
+    pub const UNCLAIMED_KEYS: Self = Self(14);
 }
 
 /// The versions that this binary supports.
