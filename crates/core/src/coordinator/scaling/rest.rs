@@ -116,10 +116,13 @@ impl Rest {
         (is_known && is_due && !serving.is_empty()).then_some(serving.len())
     }
 
-    /// Returns whether all serving workers have been alive at one time. A worker that has died counts as
-    /// serving until `inactive_after`, which may be after its replacement has joined.
-    pub(super) fn have_served_together(&self, map: &ClusterMap) -> bool {
-        self.has_lasted(self.serving.1, map.settings.inactive_after_ms + map.settings.ping_interval_ms)
+    /// Returns whether all serving workers have been alive together for a while. A worker that has died
+    /// counts as serving until `inactive_after`, so only the time up to the last heartbeat of each counts.
+    pub(super) fn have_served_together(&self, map: &ClusterMap, observed: &Observed) -> bool {
+        let (serving, since_ms) = &self.serving;
+        let wanted_ms = map.settings.inactive_after_ms + map.settings.ping_interval_ms;
+        let has_served = |seen: &ObservedWorker| self.has_lasted(since_ms + seen.silent_for_ms, wanted_ms);
+        serving.iter().all(|node| observed.workers.get(node).is_some_and(has_served))
     }
 
     /// Returns whether a merge may hold requests now. All workers have been fit for `replace_after`, the map

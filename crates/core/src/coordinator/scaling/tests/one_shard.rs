@@ -53,6 +53,19 @@ fn a_dead_worker_that_still_counts_as_alive_splits_nothing() {
 }
 
 #[test]
+fn a_spare_worker_that_dies_within_twenty_seconds_splits_nothing() {
+    let mut cluster = cluster(MIB);
+    cluster.join(1);
+    cluster.place();
+    assert_eq!(cluster.next_after(12_000), None);
+    cluster.last_worker().silent_for_ms = 10_000;
+    assert_eq!(cluster.next_after(10_000), None);
+    // The worker was only late.
+    cluster.last_worker().silent_for_ms = 0;
+    assert!(cluster.next_after(0).is_some());
+}
+
+#[test]
 fn it_splits_once_its_leader_has_been_saturated_for_a_minute() {
     let mut cluster = cluster(MIB);
     for (percent, seconds) in [(85, 600), (100, 50), (100, 50)] {
