@@ -156,7 +156,8 @@ impl Backups {
     fn begin(&mut self, job: &Job, now: String) -> Result<Vec<u64>, Error> {
         if let Some(other) = self.running().find(|other| other.to == job.to) {
             return Err(Error::Refused(format!(
-                "backup {} is being written there; name another place",
+                "backup {} is being written there; `quoring backup list` shows it, so wait for it, cancel \
+                 it, or name another place",
                 other.id
             )));
         }
