@@ -103,6 +103,7 @@ fn choose(
     let map = state.map()?;
     let observed = observed(coordinator, &state, map, coordinators, Instant::now());
     rest.observe(map, &observed, now_ms);
+    rest.observe_starts(&state, now_ms);
     rest.observe_heats(coordinator.heats.lock().clone());
     Some((map.epoch, scaling::next(&state, &observed, rest)?))
 }

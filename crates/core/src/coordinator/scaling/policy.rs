@@ -147,8 +147,8 @@ impl<'s> Scaler<'s> {
     }
 
     fn keeps_one_shard(&self) -> bool {
-        let has_spare_workers = self.workers > self.map.settings.replication as usize
-            && self.rest.have_served_together(self.map, self.observed);
+        let has_spare_workers =
+            self.rest.steady_workers(self.map, self.observed) > self.map.settings.replication as usize;
         split_size::has_one_shard(self.map) && !has_spare_workers && !self.rest.saturation.is_reached()
     }
 

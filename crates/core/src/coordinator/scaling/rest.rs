@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quoring_api::ids::{Epoch, GroupId, NodeId};
+use quoring_api::ids::{Epoch, GroupId, Incarnation, NodeId};
 
 use super::{
     Heats,
@@ -14,6 +14,7 @@ use crate::{
     coordinator::{
         observed::{Observed, ObservedWorker},
         plan::is_moving,
+        state::State,
     },
     ring::map::{ClusterMap, Shard},
 };
@@ -34,6 +35,8 @@ pub struct Rest {
     now_ms: u64,
     /// The workers that are alive and not draining, and since when.
     serving: (BTreeSet<NodeId>, u64),
+    /// The incarnation with which each worker has last joined, and since when.
+    starts: BTreeMap<NodeId, (Incarnation, u64)>,
     /// The map's epoch, and since when.
     epoch: (Epoch, u64),
     /// Since when every worker has been fit.
@@ -67,6 +70,15 @@ impl Rest {
         });
         let are_all_fit = fit.count() == map.workers.len();
         self.fit_since_ms = are_all_fit.then(|| self.fit_since_ms.unwrap_or(now_ms));
+    }
+
+    /// Notes which workers have started again. It is not for programs.
+    #[doc(hidden)]
+    pub fn observe_starts(&mut self, state: &State, now_ms: u64) {
+        self.starts.retain(|node, (known, _)| state.incarnations.get(node) == Some(known));
+        for (node, incarnation) in &state.incarnations {
+            self.starts.entry(*node).or_insert((*incarnation, now_ms));
+        }
     }
 
     /// Notes the present load of the shards.
@@ -116,13 +128,17 @@ impl Rest {
         (is_known && is_due && !serving.is_empty()).then_some(serving.len())
     }
 
-    /// Returns whether all serving workers have been alive together for a while. A worker that has died
-    /// counts as serving until `inactive_after`, so only the time up to the last heartbeat of each counts.
-    pub(super) fn have_served_together(&self, map: &ClusterMap, observed: &Observed) -> bool {
-        let (serving, since_ms) = &self.serving;
+    /// Returns how many serving workers have been alive together for a while. A worker that has died counts
+    /// as serving until `inactive_after`, so only the time from its last start to its last heartbeat counts.
+    pub(super) fn steady_workers(&self, map: &ClusterMap, observed: &Observed) -> usize {
+        let (serving, together_ms) = &self.serving;
         let wanted_ms = map.settings.inactive_after_ms + map.settings.ping_interval_ms;
-        let has_served = |seen: &ObservedWorker| self.has_lasted(since_ms + seen.silent_for_ms, wanted_ms);
-        serving.iter().all(|node| observed.workers.get(node).is_some_and(has_served))
+        let is_steady = |node: &&NodeId| {
+            let since_ms = self.starts.get(node).map_or(0, |(_, at_ms)| *at_ms).max(*together_ms);
+            let silence = observed.workers.get(node).map(|seen| seen.silent_for_ms);
+            silence.is_some_and(|silent_ms| self.has_lasted(since_ms + silent_ms, wanted_ms))
+        };
+        serving.iter().filter(is_steady).count()
     }
 
     /// Returns whether a merge may hold requests now. All workers have been fit for `replace_after`, the map

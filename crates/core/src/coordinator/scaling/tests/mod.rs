@@ -204,6 +204,7 @@ impl Cluster {
         for passed in [0, ms] {
             self.now_ms += passed;
             self.rest.observe(self.state.map().unwrap(), &self.observed, self.now_ms);
+            self.rest.observe_starts(&self.state, self.now_ms);
         }
         next(&self.state, &self.observed, &self.rest)
     }

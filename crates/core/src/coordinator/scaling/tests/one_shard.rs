@@ -66,6 +66,21 @@ fn a_spare_worker_that_dies_within_twenty_seconds_splits_nothing() {
 }
 
 #[test]
+fn a_worker_in_a_crash_loop_is_no_spare_and_hides_none() {
+    for (joining, splits) in [(1, false), (2, true)] {
+        let mut cluster = cluster(MIB);
+        cluster.join(joining);
+        cluster.place();
+        let node = *cluster.map().workers.keys().next_back().unwrap();
+        let steps = (2..8).filter_map(|id| {
+            cluster.state.incarnations.insert(node, Incarnation { id, durable_seq: id });
+            cluster.next_after(8_000)
+        });
+        assert_eq!(steps.count() > 0, splits);
+    }
+}
+
+#[test]
 fn it_splits_once_its_leader_has_been_saturated_for_a_minute() {
     let mut cluster = cluster(MIB);
     for (percent, seconds) in [(85, 600), (100, 50), (100, 50)] {
